@@ -101,6 +101,9 @@ class Service:
         self._upgraded = True
         self._front = self._start_front()
 
+    def record(self, key: str) -> object:
+        return self._site.records(operation=self.name).get(key, f"the unknown key {key} of {self.name}")
+
     def start_reconciler(self) -> kit.Process:
         resolver = [f"--url={self.shop_url}/resolve", f"--secret={kit.token('resolver')}"]
         flags = [f"--postgres={self.database}", "--operation=receipt"] if self.name == "receipt" else resolver
@@ -120,6 +123,8 @@ class Service:
 
     def _start_proxy(self, role: str, port: int, **env: str) -> kit.Process:
         route = f'[[proxy.route]]\nmatch = "POST /checkout"\noperation = "{self.name}"\nkey = "required"\n'
+        # Without a principal, nobody gets the response that a verdict gives to a lost request.
+        route += 'principal = { header = "Authorization", secret = true }\n'
         if self._upgraded:
             route += f'service = "{self.name}"\nkeep_request = true\nkeep_anonymous = true\n{RECOVERY[self.name]}'
         config = self._box.file(f"{self.name}-{role}.toml", route)

@@ -20,6 +20,7 @@ from deployment import Service
 WAITING_MAX = 10
 #: Concurrent requests while a large group of checkouts is started or repeated.
 CONCURRENCY = 32
+LOGIN = {"Authorization": "Bearer customer"}
 TOO_SLOW = "a held request ended before the fault; use an idle machine or lower DRILL_IN_FLIGHT"
 
 
@@ -50,7 +51,7 @@ class Workload:
 
     def session(self, url: str, timeout_s: float = DEFAULT.customer_timeout_s) -> aiohttp.ClientSession:
         timeout = aiohttp.ClientTimeout(timeout_s)
-        session = aiohttp.ClientSession(url, timeout=timeout, connector=aiohttp.TCPConnector(limit=0))
+        session = aiohttp.ClientSession(url, headers=LOGIN, timeout=timeout, connector=aiohttp.TCPConnector(limit=0))
         self._stack.push_async_callback(session.close)
         return session
 
@@ -102,7 +103,7 @@ class Workload:
             for checkout in queue:
                 since = time.monotonic()
                 while not await self.customers.attempt(self._front, checkout):
-                    assert time.monotonic() - since < STALL_S, f"{self.name}: no order for {self.key(checkout)}"
+                    assert time.monotonic() - since < STALL_S, f"no order for {self.service.record(self.key(checkout))}"
                     await back_off(since)
 
         queue = iter(checkouts)
