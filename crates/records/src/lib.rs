@@ -36,10 +36,10 @@
 //! 1. **One owner.** A key has at most one current owner, and a different request with that key is refused.
 //!    R1, R3, R7, R11, R22 to R24 and R30.
 //! 2. **No unsafe retry.** An effect that may have begun runs again only as its first attempt declared, or after a check
-//!    or a verdict has found that nothing happened. R5, R6, R13, R15 to R20, R26, R27, R31, R60, R63, R67, R75, R76, R78 and R94.
+//!    or a verdict has found that nothing happened. R5, R6, R13, R15 to R20, R26, R27, R31, R60, R63, R67, R75, R76, R78, R79 and R94.
 //!    After a restore, also R21, R29, R35, R42, R43, R51, R65, R66, R86 and R87.
 //! 3. **One code path.** All attempts of a durable call together have the effects of one run of its function.
-//!    R32 to R34, R44 to R48, R50, R52, R54, R55, R64, R77, R92 and R93.
+//!    R32 to R34, R44 to R48, R50, R52, R54, R55, R64, R77, R92, R93, R95 and R96.
 //! 4. **Progress.** While a worker runs, its steps return and no quota is used up, each call finishes or is held for a
 //!    stated reason. R49, R53, R56 to R59, R61, R62, R68, R69 and R80 to R82.
 //! 5. **Final answers.** A recorded outcome never changes, except for a verdict's value on which nothing rests yet. No effect

@@ -147,7 +147,7 @@ fn who_runs(evidence: &Evidence, call: &Call, timeline: &Timeline) -> Judged {
                 return broken("R50", "a stopped call started a step");
             }
             Event::Steered(Steering::Stop) => stopped = Some(at),
-            Event::Steered(Steering::Continue | Steering::Skip) => (stopped, is_freed) = (None, false),
+            Event::Steered(_) => (stopped, is_freed) = (None, false),
             Event::Started(_) | Event::Completed | Event::Resolved | Event::Other => {}
         }
     }

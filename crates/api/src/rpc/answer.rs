@@ -103,12 +103,25 @@ impl From<ClaimAnswer> for v1::ClaimAnswer {
             takes_reads: claim.recovery.takes_reads.then_some(true),
             takes_reached: claim.recovery.takes_reached.then_some(true),
             feature_level: claim.recovery.feature_level,
-            items: claim.recovery.items.map(|(items, pause_ms)| v1::Items {
-                done: items.done,
-                declined: items.declined,
-                open: items.open,
-                pause_ms: u32::try_from(pause_ms).unwrap_or(u32::MAX),
+            items: claim.recovery.items.map(|(items, pause_ms)| {
+                let finished = *claim.recovery.finished.unwrap_or_default();
+                v1::Items {
+                    done: items.done,
+                    declined: items.declined,
+                    open: items.open,
+                    pause_ms: u32::try_from(pause_ms).unwrap_or(u32::MAX),
+                    accepted: items.is_accepted.then_some(true),
+                    finished: finished.keys,
+                    cursor: finished.cursor.map(|place| place.to_string()),
+                }
             }),
+            step_items: Vec::from_iter(
+                claim.recovery.step_items.into_iter().map(|(step, (done, declined))| v1::StepItems {
+                    step,
+                    done,
+                    declined,
+                }),
+            ),
             check: claim.recovery.check.map(|it| v1::Check { settles_in_ms: it.settles_in_ms, may_send: it.may_send }),
             waiting: claim.recovery.waiting.map(|waiting| Box::new((*waiting).into())),
             activity: claim.recovery.open_call.map(|call| call.activity.as_str().to_owned()),

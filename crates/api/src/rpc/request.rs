@@ -254,7 +254,7 @@ impl TryFrom<v1::ClaimRequest> for ClaimRequest {
             return Err(Refusal::invalid("evidence_s must not be below replay_s"));
         }
         let each = items::each(&mut m)?;
-        let needs_level = needs_level.max(each.as_ref().map_or(0, |_| semel_records::data::Feature::Items.level()));
+        let needs_level = needs_level.max(each.as_ref().map_or(0, |each| each.feature().level()));
         let (has_steps, step_of) = steps(&record, &mut m)?;
         let runner = functions::runner(&mut m)?;
         let call = functions::call(&mut m, step_of.is_some())?;

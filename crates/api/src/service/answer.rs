@@ -78,6 +78,10 @@ pub struct AnswerRecovery {
     pub stored: Option<Box<StoredCall>>,
     /// For a step with items: their counts, and how long none may begin, ms.
     pub items: Option<(semel_records::data::Items, u64)>,
+    /// For such a step: the finished ones that its claim has asked for.
+    pub finished: Option<Box<super::view::items::Finished>>,
+    /// For an open call whose result was asked for: the items that are done and declined, by the name of their step.
+    pub step_items: std::collections::BTreeMap<String, (u32, u32)>,
     /// Set if the step's check must run first.
     pub check: Option<Check>,
     /// Set if the call waits for an outcome.

@@ -403,10 +403,18 @@ pub struct Former {
 /// What a claim says about items.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EachRequest {
-    /// It is for a step that has them.
-    Step,
-    /// It is for an item of this step, from its attempt with this fence.
-    Item(RecordName, Fence),
+    /// It is for a step that has them. It may ask for the finished ones that follow this place in the index.
+    Step(Option<semel_core::id::KeyedHash>),
+    /// It is for an item of this step, from its attempt with this fence. It has a limit unless it is staged.
+    Item(RecordName, Fence, Option<u32>),
+}
+
+impl EachRequest {
+    /// The rules that the claim needs.
+    pub(crate) fn feature(&self) -> semel_records::data::Feature {
+        use semel_records::data::Feature;
+        if matches!(self, Self::Item(.., Some(_))) { Feature::ItemsAsSteps } else { Feature::Items }
+    }
 }
 
 /// The request that a claim is a step of. The fields are described in `records.proto`.

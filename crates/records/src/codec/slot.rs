@@ -73,6 +73,12 @@ const REACHED: u8 = 60;
 const CLAIM_WITH_WAIT: u8 = 61;
 /// Stands with its value before any other tag of terms.
 const TERMS_WITH_UNRECORDED: u8 = 62;
+/// Takes the place of [`CLAIM_OF_EACH`] for an item that runs at once.
+const CLAIM_OF_ITEM: u8 = 70;
+/// Takes the place of [`STEERING`] for a decision about items.
+const STEERING_OF_ITEMS: u8 = 71;
+/// Stands with its value before any other tag of terms, also before [`TERMS_WITH_UNRECORDED`].
+const TERMS_WITH_UNKNOWN_ITEMS: u8 = 72;
 
 /// What a slot holds beside the field's usual content.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -155,6 +161,7 @@ pub(super) fn level(field: &Sealed) -> Option<u32> {
         WITH_WAKES | NEEDS_PERSON => 9,
         CORRECTION => 9,
         REACHED..=TERMS_WITH_UNRECORDED => 9,
+        CLAIM_OF_ITEM..=TERMS_WITH_UNKNOWN_ITEMS => 10,
         // A tag without a level never enters the log.
         _ => u32::MAX,
     })
@@ -201,6 +208,7 @@ impl Encode for Extension<'_> {
             Self::Moved(start) => (MOVED, start).encode(to),
             Self::ReceiptsTrusted => RECEIPTS_TRUSTED.encode(to),
             Self::AllRecorded => ALL_RECORDED.encode(to),
+            Self::Steering(steering) if steering.unknown_items().is_some() => (STEERING_OF_ITEMS, steering).encode(to),
             Self::Steering(steering) => (STEERING, steering).encode(to),
             Self::Correction(search, is_refusal) => (CORRECTION, search, is_refusal).encode(to),
             Self::Policy(patch) => (POLICY, patch).encode(to),
@@ -235,7 +243,7 @@ impl Extension<'static> {
             tag => (None, tag),
         };
         let (each, tag) = match tag {
-            CLAIM_OF_EACH => (Some(Decode::decode(from)?), u8::decode(from)?),
+            CLAIM_OF_EACH | CLAIM_OF_ITEM => (Some(Decode::decode(from)?), u8::decode(from)?),
             tag => (None, tag),
         };
         Ok(match if tag == WITH_HASHED_IDS { u8::decode(from)? } else { tag } {
@@ -248,7 +256,8 @@ impl Extension<'static> {
             | TERMS_WITH_PATH
             | TERMS_OF_LEVEL_8
             | TERMS_OF_EACH
-            | TERMS_WITH_UNRECORDED) => Self::Terms(decode_terms(tag, from)?.into()),
+            | TERMS_WITH_UNRECORDED
+            | TERMS_WITH_UNKNOWN_ITEMS) => Self::Terms(decode_terms(tag, from)?.into()),
             RESERVATION_OF_LEVEL_5 => {
                 Self::Reservation(Vec::decode(from)?.into_iter().map(Holder::unbound).collect(), false)
             }
@@ -262,7 +271,7 @@ impl Extension<'static> {
             MOVED => Self::Moved(Decode::decode(from)?),
             RECEIPTS_TRUSTED => Self::ReceiptsTrusted,
             ALL_RECORDED => Self::AllRecorded,
-            STEERING => Self::Steering(Decode::decode(from)?),
+            STEERING | STEERING_OF_ITEMS => Self::Steering(Decode::decode(from)?),
             CORRECTION => Self::Correction(Decode::decode(from)?, Decode::decode(from)?),
             ENDED => Self::Ended,
             NEEDS_PERSON => Self::NeedsPerson,
@@ -314,7 +323,7 @@ fn encode_claim<E: Encoder>(
         (CLAIM_WITH_WAIT, ms).encode(to)?;
     }
     if let Some(each) = each {
-        (CLAIM_OF_EACH, each).encode(to)?;
+        (if each.limit().is_some() { CLAIM_OF_ITEM } else { CLAIM_OF_EACH }, each).encode(to)?;
     }
     if identities.tell_hashes() {
         WITH_HASHED_IDS.encode(to)?;
@@ -430,6 +439,9 @@ fn encode_terms<E: Encoder>(terms: &Terms, to: &mut E) -> Result<(), EncodeError
         wakes: _,
     } = terms;
     let Path { unreached, failed, waived, diverged, waits_since, has_strayed, has_freed, unrecorded } = path;
+    if let Some(unknown_items) = function.as_ref().and_then(|function| function.unknown_items) {
+        (TERMS_WITH_UNKNOWN_ITEMS, unknown_items).encode(to)?;
+    }
     if !unrecorded.is_empty() {
         (TERMS_WITH_UNRECORDED, unrecorded).encode(to)?;
     }
@@ -454,6 +466,7 @@ fn encode_terms<E: Encoder>(terms: &Terms, to: &mut E) -> Result<(), EncodeError
                 windows,
                 queued_at,
                 progress: _,
+                unknown_items: _,
             } = function;
             (runner, since, taken_at, wanted, is_stopped, reads, reread, windows, queued_at)
         });
@@ -472,7 +485,10 @@ fn encode_terms<E: Encoder>(terms: &Terms, to: &mut E) -> Result<(), EncodeError
 }
 
 fn decode_terms<D: Decoder>(mut tag: u8, from: &mut D) -> Result<Terms, DecodeError> {
-    let mut terms = Terms::default();
+    let (mut terms, mut unknown_items) = (Terms::default(), None);
+    if tag == TERMS_WITH_UNKNOWN_ITEMS {
+        (unknown_items, tag) = (Some(Decode::decode(from)?), u8::decode(from)?);
+    }
     if tag == TERMS_WITH_UNRECORDED {
         (terms.path.unrecorded, tag) = Decode::decode(from)?;
     }
@@ -512,6 +528,7 @@ fn decode_terms<D: Decoder>(mut tag: u8, from: &mut D) -> Result<Terms, DecodeEr
                 windows,
                 queued_at,
                 progress,
+                unknown_items,
             });
         }
     }

@@ -9,6 +9,7 @@ use semel_core::{
 use super::{
     encoding::tagged_words,
     fields::Moment,
+    items::UnknownItems,
     names::Name,
     progress::{Attempt, Progress},
 };
@@ -39,6 +40,21 @@ tagged_words! {
         Stop = 2 "stop",
         /// Like `Skip`, but only if none of those steps may have acted.
         Continue = 3 "continue",
+        /// R79: like `Continue`, and the items that a restore may have lost run.
+        RunItems = 4 "run-items",
+        /// R79: like `Continue`, and each of those items is held.
+        HoldItems = 5 "hold-items",
+    }
+}
+
+impl Steering {
+    /// What it decides about the items that a restore may have lost.
+    pub fn unknown_items(self) -> Option<UnknownItems> {
+        match self {
+            Self::RunItems => Some(UnknownItems::Run),
+            Self::HoldItems => Some(UnknownItems::Hold),
+            Self::Skip | Self::Stop | Self::Continue => None,
+        }
     }
 }
 
@@ -77,6 +93,8 @@ pub struct Function {
     pub queued_at: Option<Time>,
     /// Empty below feature level 8.
     pub progress: Progress,
+    /// R79: what becomes of the items that were lost before this position, which is the first of a restored cluster.
+    pub unknown_items: Option<(Position, UnknownItems)>,
 }
 
 impl Function {
@@ -93,6 +111,7 @@ impl Function {
             windows,
             queued_at,
             progress: Progress::default(),
+            unknown_items: None,
         }
     }
 

@@ -244,6 +244,9 @@ impl Head {
     /// R77: how the record counts in its step, if it is an item. Time doesn't change that.
     pub(crate) fn tally(&self) -> Tally {
         match &self.stored {
+            Stored::Trace { .. } if let Some(item) = self.released_step().and_then(|freed| freed.terms.item()) => {
+                Tally::Released { is_first_try: item.is_first_try }
+            }
             _ if self.terms.item().is_none() => Tally::None,
             Stored::Completed(..) => Tally::Finished,
             Stored::InProgress(grant) | Stored::Indeterminate(grant, _) if grant.attempt == 0 => Tally::Lost,
@@ -257,9 +260,9 @@ impl Head {
         if let Stored::Trace { freed, .. } = &self.stored { freed.as_deref() } else { None }
     }
 
-    /// R69: the released attempt at a step of an open call.
+    /// R69 and R95: the released attempt at a step of an open call, or at an item.
     pub(crate) fn released_step(&self) -> Option<&Freed> {
-        self.kept_attempt().filter(|_| matches!(self.stored, Stored::Trace { until: WHILE_OPEN, .. }))
+        self.kept_attempt().filter(|_| matches!(self.stored, Stored::Trace { released: Some(_), .. }))
     }
 
     /// R40: the attempt that a verdict has freed.

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::data::{
     Claim, ClaimOptions, EARLIER_FENCES_MAX, Ending, ExpiredReason, Identity, LapseRule, LostReport, NameOwner,
-    OnFailure, ReasonTag, RecordRef, Runner, StateWord, Turn,
+    OnFailure, ReasonTag, RecordRef, Runner, StateWord, Turn, UnknownItems,
 };
 
 const TOO_OLD: Said = Said::Expired { reason: ExpiredReason::TooOld, at: None, until: None };
@@ -42,7 +42,9 @@ impl Model {
         if let Some(report) = report {
             return self.lost_report(claim, options, found, report);
         }
-        if let Err(refused) = self.call_of_item(of, options) {
+        if let Err(refused) = self.call_of_item(of, options)
+            && !self.repeats_item(claim, options)
+        {
             return refused;
         }
         if options.step_of.is_some_and(|step_of| self.reach(of, &step_of, options)) {
@@ -112,6 +114,7 @@ impl Model {
         } else {
             Ok(())
         });
+        let may_start = may_start.and(self.may_start_item(of, options));
         let Some((word, record)) = self.read(of) else {
             if self.is_too_old(claim, *actual == TOO_OLD) {
                 return Ok(TOO_OLD);
@@ -152,6 +155,11 @@ impl Model {
             (_, Word::Owned { .. }) if !grant.ever_begun() => {
                 let declared = declared?;
                 may_start.map(|()| self.grant(claim, options, declared, Start::Takeover))
+            }
+            (_, Word::Unsettled(_)) if self.reruns_item(of, options) => {
+                let declared = declared?;
+                may_start?;
+                self.start(claim, options, declared, actual)
             }
             (_, Word::Owned { .. } | Word::Unsettled(_)) => {
                 let (declared, runs_at) = self.takeover(claim, options, &word, record)?;
@@ -246,9 +254,13 @@ impl Model {
         let call = options.step_of.or(self.call_of_item(&claim.record, options)?);
         if self.is_read(&claim.record, options)
             || options.call.link.is_some()
+            || self.decision_for(&claim.record, options) == Some(UnknownItems::Run)
             || !call.map_or(may_be_lost, |of| self.lost_since(&claim.record, &of).is_some())
         {
             return Ok(self.grant(claim, options, declared, Start::First));
+        }
+        if let Some(since) = call.and_then(|of| self.lost_since(&claim.record, &of)) {
+            self.ask_about_items(&claim.record, options, since)?;
         }
         let held = self.grant(claim, options, declared, Start::Lost);
         if declared.is_some() { self.answer(claim, options, Found::Same, actual) } else { Ok(held) }

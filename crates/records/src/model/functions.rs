@@ -45,6 +45,8 @@ pub(super) struct Call {
     pub continued: u64,
     /// A worker has been unable to run it since its last attempt.
     pub lacks_worker: bool,
+    /// What is known of the items that were lost before this position.
+    pub unknown_items: Option<(u64, crate::data::UnknownItems)>,
     /// Every name and value that its labels have had.
     pub wakes: BTreeSet<SearchTerm>,
 }
@@ -153,7 +155,7 @@ impl Model {
         let asks = |read| self.read(read).is_some_and(|(word, it)| is_open(&word) && it.grant.asks_for_person);
         let ready_at = ready_at.max(self.paused_until(of));
         match runner? {
-            _ if call.is_held(self.now) || call.reads.iter().any(asks) => None,
+            _ if call.is_held(self.now) || call.reads.iter().any(asks) || self.awaits_decision(grant) => None,
             Runner::Worker
                 if call.wanted < self.loss.floor
                     && !call.has_waited
@@ -289,16 +291,23 @@ impl Model {
             && !is_open(&word)
             && self.unfinished(&record.grant).all(is_stuck)
             && record.grant.call().is_some_and(|it| it.superseded.iter().any(is_in_doubt));
+        if steering == Steering::Continue && self.awaits_decision(&record.grant) {
+            return WRONG_STATE;
+        }
+        let decision = steering.unknown_items().map(|decision| (self.loss.floor, decision));
         let Some(steps) = &mut record.grant.steps else { return Said::Refused(Code::InvalidArgument) };
         let mut skipped = steps.path.missed.clone();
         match (&mut steps.call, steering) {
-            (None, Steering::Stop) => return Said::Refused(Code::InvalidArgument),
+            (None, Steering::Stop | Steering::RunItems | Steering::HoldItems) => {
+                return Said::Refused(Code::InvalidArgument);
+            }
             (Some(call), Steering::Stop) => (call.is_stopped, skipped) = (true, Default::default()),
             (Some(call), _) => {
                 if decides_on_optional && !call.is_stopped {
                     call.superseded.clear();
                 }
                 (call.is_stopped, call.wanted) = (false, self.position);
+                call.unknown_items = decision.or(call.unknown_items);
                 call.continued = if self.level >= 8 { self.position } else { 0 };
                 call.start_over(self.now);
                 call.delays.is_woken |= call.ends_with_wait();
@@ -307,7 +316,7 @@ impl Model {
             (None, _) if skipped.is_empty() => skipped = &steps.missing() | &steps.blockers(),
             (None, _) => {}
         }
-        if steering == Steering::Continue && steps.started.iter().any(|(step, _)| skipped.contains(step)) {
+        if steering != Steering::Skip && steps.started.iter().any(|(step, _)| skipped.contains(step)) {
             return WRONG_STATE;
         }
         for step in skipped {
@@ -324,7 +333,12 @@ impl Model {
         if steering != Steering::Stop {
             self.end_pauses(&command.record);
             for step in self.records[&command.record].grant.steps.clone().unwrap_or_default().all() {
-                self.records.entry(step.clone()).and_modify(|step| step.grant.asks_for_person = false);
+                let Some(Record { grant, .. }) = self.records.get_mut(step) else { continue };
+                if std::mem::take(&mut grant.asks_for_person)
+                    && let Some(super::items::Each::Step { is_accepted, .. }) = &mut grant.each
+                {
+                    *is_accepted = self.level >= 10;
+                }
             }
         }
         self.end_quiet(&command.record);

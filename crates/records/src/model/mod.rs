@@ -187,11 +187,13 @@ impl Model {
         let request = self.concerned(&typed);
         let refused = command.record().filter(|of| self.is_refusal && !self.has_result(of));
         self.has_items |= matches!(&typed, Command::Claim(claim) if claim.options.each.is_some());
+        let limit =
+            if let Command::Claim(claim) = &typed { claim.options.each.and_then(|it| it.limit()) } else { None };
         let item = command.record().filter(|_| self.has_items);
         let item = item.map(|of| (of, self.read(of).map(|(word, record)| (word, record.clone()))));
         let were_open = self.needed_open_calls();
         let said = self.run(&typed, actual);
-        item.into_iter().for_each(|(of, before)| self.note_item(of, before));
+        item.into_iter().for_each(|(of, before)| self.note_item(of, before, limit));
         refused.into_iter().for_each(|of| self.supersede(of));
         if let Some(((of, fence), before)) = receipt.zip(before) {
             self.read_receipt(of, &before, fence.0);

@@ -25,6 +25,10 @@ impl Model {
                     (Some(OwnerOption::Delayed(delay, _)), Some(call)) => self.delay(&call, of, *delay),
                     (Some(OwnerOption::Delayed(delay, _)), None) if self.pauses(option) => self.delay(of, of, *delay),
                     (Some(OwnerOption::NeedsPerson), Some(call)) => self.ask_for_person(&call, of),
+                    (Some(OwnerOption::NeedsPerson), None) => self.note_suspended_item(of, true),
+                    (Some(OwnerOption::Delayed(delay, _)), None) if delay.is_wait => {
+                        self.note_suspended_item(of, false)
+                    }
                     (Some(OwnerOption::CallEnded(CallEnding::Wait, _)), _) => self.begin_wait(of),
                     _ => {}
                 }

@@ -77,7 +77,7 @@ impl Model {
         let of = &command.record;
         if let Verdict::Completed(outcome) = &command.verdict
             && resolver.services.is_empty()
-            && self.released.contains(of)
+            && (self.released.contains(of) || self.is_released_item(of))
         {
             return self.settle_released(command, outcome, self.is_refusal && !has_receipt);
         }

@@ -4,6 +4,7 @@ use semel_core::{id::Fence, refusal::Code};
 
 use super::{
     Grant, Model, Record, Said, State,
+    items::Each,
     record::{Method, Unsettled},
     steps::{Steps, is_open},
 };
@@ -11,7 +12,11 @@ use crate::data::{Ending, Name, Oversize, ProposedOutcome, ReasonTag, RecordRef,
 
 impl Model {
     /// Frees a record that its owner has released.
-    pub(super) fn free_released(&mut self, of: &RecordRef, record: Record) -> Said {
+    pub(super) fn free_released(&mut self, of: &RecordRef, mut record: Record) -> Said {
+        let has_begun = record.grant.ever_begun();
+        if let Some(Each::Item { is_released, .. }) = &mut record.grant.each {
+            *is_released = self.level >= 10 && has_begun;
+        }
         let is_kept = self.level >= 9
             && self.is_of_call(of, &record.grant)
             && self.steps_around(&record.grant).is_some_and(|steps| !steps.path.excused.contains(of));
@@ -60,8 +65,8 @@ impl Model {
         } else if policy.oversize == Oversize::Reject && outcome.body_bytes > policy.outcome_bytes_max {
             return Said::Refused(Code::OutcomeTooLarge);
         }
-        let (fence, call) = (record.grant.fence, record.grant.step_of.clone().expect("it is a step"));
-        if !self.is_needed(of, &record.grant) {
+        let fence = record.grant.fence;
+        if let Some(call) = record.grant.step_of.clone().filter(|_| !self.is_needed(of, &record.grant)) {
             self.enlist(of, &StepOf { request: Name::of(&call), fence: Fence(fence), is_optional: false });
         }
         record.note(self.now, "resolved", None);

@@ -71,13 +71,13 @@ impl Model {
 
     /// The attempt at a call has ended with a wait.
     pub(super) fn begin_wait(&mut self, of: &RecordRef) {
-        let now = self.now;
+        let (now, awaits_decision) = (self.now, self.records.get(of).is_some_and(|it| self.awaits_decision(&it.grant)));
         let Some(grant) = self.records.get_mut(of).map(|record| &mut record.grant) else { return };
         let Some(steps) = &mut grant.steps else { return };
         let Some(call) = steps.call.as_mut().filter(|call| call.ends_with_wait()) else { return };
         (call.has_waited, call.needs_later) = (true, true);
         let may_need_person = call.is_held(now) || call.is_hopeless || call.is_unsure || call.lacks_worker;
-        grant.is_waiting = !may_need_person && steps.path.missed.is_empty();
+        grant.is_waiting = !may_need_person && !awaits_decision && steps.path.missed.is_empty();
     }
 
     /// A call and its steps count as indeterminate again.

@@ -211,6 +211,7 @@ pub(crate) fn view(world: &World, head: Option<&Head>, record: &RecordRef, now: 
     }
     if let Some(items) = terms.items() {
         let _ = write!(words, " open={} done={} declined={}", items.open, items.done, items.declined);
+        let _ = write!(words, " accepted={}", if items.is_accepted { "yes" } else { "no" });
     }
     if let Some(data) = terms.progress().and_then(|progress| progress.waits.data.as_ref()) {
         let _ = write!(words, " data={}", text(data));

@@ -65,6 +65,7 @@ fn record(model: &Model, state: &MemoryState, of: &RecordRef) {
     head.iter().for_each(|head| progress(model, state, of, head));
     if let Some(items) = standing.present().and_then(|(head, _)| head.terms.items()) {
         assert_eq!([items.open, items.done, items.declined], model.items(of), "R77: the counts of its items");
+        assert_eq!(items.is_accepted, model.are_items_accepted(of), "R96: whether an operator has continued it");
     }
 
     // The model's history has no limit, and leaves out what happens to a reserved name.

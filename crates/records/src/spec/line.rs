@@ -76,11 +76,13 @@ impl Line {
 
     /// Whether the line is a command on a record: these are numbered.
     pub(crate) fn is_record_command(&self) -> bool {
-        const VERBS: [&str; 15] = [
+        const VERBS: [&str; 17] = [
             "correct",
             "wake",
             "skip",
             "continue",
+            "run-items",
+            "hold-items",
             "stop",
             "claim",
             "begin",

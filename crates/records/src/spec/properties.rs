@@ -655,6 +655,63 @@ fn trusted_calls() -> impl Strategy<Value = Vec<Line>> {
     )
 }
 
+/// Attempts at a step whose items end in every way, with verdicts, stops, restores and decisions among them.
+fn items() -> impl Strategy<Value = Vec<Line>> {
+    const ATTEMPT: &str = "claim a steps runner=worker supports=calls,later lease=1m; claim mail of=a each lease=1m";
+    const CLAIMS: [&str; 6] = [
+        "limit=1 on_failure=hold",
+        "limit=1 on_failure=hold",
+        "limit=2 on_failure=hold",
+        "limit=2 on_failure=resend resend_for=10m",
+        "staged on_failure=hold; begin KEY fence=own",
+        "staged on_failure=hold",
+    ];
+    const ENDS: [&str; 9] = [
+        "complete KEY fence=own",
+        "complete KEY fence=own refusal",
+        "release KEY fence=own evidence=refused",
+        "release KEY fence=own evidence=refused",
+        "suspend KEY fence=own in_flight",
+        "suspend KEY fence=own in_flight",
+        "suspend KEY fence=own in_flight person",
+        "suspend KEY fence=own in_flight later=1m",
+        "tick",
+    ];
+    const OTHERS: [&str; 16] = [
+        "resolve KEY version=now verdict=completed",
+        "resolve KEY version=now verdict=completed refusal",
+        "resolve KEY version=now verdict=no_effect",
+        "resolve KEY version=now verdict=no_effect services=*",
+        "release mail fence=own evidence=held later=1h; suspend a fence=own ending=wait",
+        "suspend mail fence=own in_flight person; suspend a fence=own",
+        "complete mail fence=own; complete a fence=own",
+        "stop a",
+        "continue a",
+        "run-items a",
+        "hold-items a",
+        "restored kept=0s",
+        "end-doubt",
+        "trust-calls",
+        "due a",
+        "get mail",
+    ];
+    prop::collection::vec(any::<[u8; 5]>(), 1..40).prop_map(|seeds| {
+        let first = "claim a steps runner=caller supports=calls,later promise lease=1m; claim mail of=a each lease=1m";
+        let (mut story, mut now_ms) = (format!("raise level={FEATURE_LEVEL}; {first}"), 0);
+        for [kind, key, claim, end, pause] in seeds {
+            now_ms += [0, 0, 0, 0, 1, 1_999, 2_000, 70_000][usize::from(pause % 8)];
+            let lines = match kind % 8 {
+                0..=3 => format!("claim KEY item_of=mail lease=5s {}; {}", pick(claim, &CLAIMS), pick(end, &ENDS)),
+                4 => pick(end, &ENDS).to_owned(),
+                5 => ATTEMPT.to_owned(),
+                _ => format!("{}; {ATTEMPT}", pick(end, &OTHERS)),
+            };
+            story += &format!("; tick at={now_ms}ms; {}", lines.replace("KEY", &format!("i{}", key % 6)));
+        }
+        story.split(';').map(Line::parse).collect()
+    })
+}
+
 /// A call whose step `s` has got its value from a verdict, with corrections among everything else that may follow.
 fn corrections() -> impl Strategy<Value = Vec<Line>> {
     const BEFORE: [&str; 6] = [
@@ -907,6 +964,11 @@ proptest! {
     #[test]
     fn checks_and_waits_are_answered_as_in_the_model((_, lines) in later_outcomes()) {
         told_in_full(&lines, Sweeps::Eagerly)?;
+    }
+
+    #[test]
+    fn items_are_answered_as_in_the_model(lines in items()) {
+        prop_assert_eq!(told_in_full(&lines, Sweeps::Eagerly)?, told_in_full(&lines, Sweeps::Never)?);
     }
 
     #[test]

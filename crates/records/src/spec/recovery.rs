@@ -223,7 +223,17 @@ fn level_9_keeps_its_bytes_and_stops_older_releases() {
 /// Writes every value of level 10.
 pub(crate) fn story_of_level_10() -> World {
     let mut world = World::new(Sweeps::AsTold, None);
-    let lines = ["raise level=10", "claim a replay=1m evidence=1h", "complete a fence=own", "stopped for=8h at=8h"];
+    let lines = [
+        "raise level=10",
+        "claim a replay=1m evidence=1h",
+        "complete a fence=own",
+        "stopped for=8h at=8h",
+        "claim mailing steps runner=caller",
+        "claim mail of=mailing each",
+        "claim ann item_of=mail limit=4 on_failure=hold",
+        "release ann fence=own evidence=refused",
+        "run-items mailing",
+    ];
     lines.iter().for_each(|line| drop(world.run(&Line::parse(line))));
     world
 }
@@ -236,7 +246,8 @@ fn level_10_keeps_its_bytes_and_stops_older_releases() {
     is_golden("level-10.hex", &world.log.iter().map(|entry| hex(entry)).chain(rows).collect::<Vec<_>>());
     let commands = world.log.iter().flat_map(|entry| codec::decode::<Entry>(entry).unwrap().commands);
     let unknown = commands.filter(|command| codec::encode(command)[1] >= 40);
-    assert_eq!(Vec::from_iter(unknown.map(|command| command.feature_level())), [1, 10], "the raise, and the stop");
+    let levels = Vec::from_iter(unknown.map(|command| command.feature_level()));
+    assert_eq!(levels, [1, 10, 10, 10], "the raise, the stop, the item and the decision");
     assert_eq!(world.state.dump()[b"\x0aglobals".as_slice()][0], 7, "a version that 0.7.0 rejects");
 }
 

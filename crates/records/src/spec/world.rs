@@ -477,7 +477,10 @@ impl World {
             later_ms: line.length_ms("later"),
             call: call_options(line),
             each: match line.value("item_of").map(|step| self.step_of(line, step)) {
-                Some(step) => Some(data::EachClaim::Item(step.request, step.fence)),
+                Some(step) => Some(match line.value("limit") {
+                    Some(limit) => data::EachClaim::Item(step.request, step.fence, limit.parse().expect("a number")),
+                    None => data::EachClaim::StagedItem(step.request, step.fence),
+                }),
                 None => line.flag("each").then_some(data::EachClaim::Step),
             },
         };

@@ -2,6 +2,7 @@
 
 use semel_core::{id::Operation, refusal::Refusal};
 use semel_proto::v1;
+use semel_records::data::Steering;
 use semel_records::data::{CallEnding, Runner, Supports};
 
 use super::{Checked, later, missing, outcome, positive, record, recovery, tenant, time, uuid};
@@ -209,11 +210,22 @@ impl TryFrom<v1::SteerRequest> for SteerRequest {
     type Error = Refusal;
 
     fn try_from(m: v1::SteerRequest) -> Checked<Self> {
+        let steering = match (m.skip_steps(), m.unknown_items.as_deref()) {
+            (false, None) => Steering::Continue,
+            (true, None) => Steering::Skip,
+            (false, Some("run")) => Steering::RunItems,
+            (false, Some("hold")) => Steering::HoldItems,
+            _ => {
+                return Err(Refusal::invalid(
+                    "unknown_items must be run or hold, and cannot be combined with skip_steps",
+                ));
+            }
+        };
         Ok(Self {
             record: record(m.record)?,
             reason: Statement::parse("reason", if m.reason.trim().is_empty() { String::new() } else { m.reason })?,
             request_id: uuid("request_id", m.request_id)?,
-            skip_steps: m.skip_steps.unwrap_or(false),
+            steering,
         })
     }
 }

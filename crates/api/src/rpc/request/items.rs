@@ -1,7 +1,8 @@
 //! Checks what a claim says about the items of a step.
 
-use semel_core::refusal::Refusal;
+use semel_core::{id::KeyedHash, refusal::Refusal};
 use semel_proto::v1;
+use semel_records::data::ITEMS_LIMIT_MAX;
 
 use super::{Checked, fence, record};
 use crate::service::request::EachRequest;
@@ -13,15 +14,23 @@ pub(super) fn each(m: &mut v1::ClaimRequest) -> Checked<Option<Box<EachRequest>>
         if m.on_failure() != v1::OnFailure::Retry || of.optional() || of.link.is_some() {
             return Err(Refusal::invalid("step_of.each needs a required step with on_failure=retry, and no link"));
         }
-        return Ok(Some(Box::new(EachRequest::Step)));
+        return Ok(Some(Box::new(EachRequest::Step(of.finished_after.as_deref().map(cursor).transpose()?))));
     };
     let has_method = matches!(m.on_failure(), v1::OnFailure::Hold | v1::OnFailure::Resend);
-    if !has_method || !m.staged() || !m.formerly.is_empty() || m.within.is_some() {
+    if !has_method || m.staged() == of.limit.is_some() || !m.formerly.is_empty() || m.within.is_some() {
         return Err(Refusal::invalid(
-            "item_of needs staged and on_failure set to hold or resend, and cannot be combined with formerly or within",
+            "item_of needs either limit or staged, needs on_failure set to hold or resend, and cannot be combined with formerly or within",
         ));
     }
-    let checked = record(of.record).and_then(|step| Ok(EachRequest::Item(step, fence(of.fence)?)));
+    if of.limit.is_some_and(|limit| !(1..=ITEMS_LIMIT_MAX).contains(&limit)) {
+        return Err(Refusal::invalid(format!("item_of: limit must be from 1 to {ITEMS_LIMIT_MAX}")));
+    }
+    let checked = record(of.record).and_then(|step| Ok(EachRequest::Item(step, fence(of.fence)?, of.limit)));
     (m.fingerprints, m.request, m.ignore) = (Vec::new(), Some("null".into()), Vec::new());
     checked.map(|item| Some(Box::new(item))).map_err(|refusal| Refusal::invalid(format!("item_of: {}", refusal.detail)))
+}
+
+fn cursor(text: &str) -> Checked<KeyedHash> {
+    let place = if text.is_empty() { Some(KeyedHash([0; 16])) } else { KeyedHash::parse(text) };
+    place.ok_or_else(|| Refusal::invalid("step_of.finished_after must be empty, or the cursor of an earlier answer"))
 }

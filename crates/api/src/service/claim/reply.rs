@@ -19,10 +19,11 @@ use crate::{
         command::draft::{Draft, Resolved},
         identity::{former::identities, step_names::each, users::User},
         replica::{Replica, Target, log::Log},
-        request::{Checkpoint, ClaimRequest},
+        request::{Checkpoint, ClaimRequest, EachRequest},
         view::{
             self,
             call::{held_call, is_promised, is_resumed, open_call, stored_call},
+            items,
             obstacle::obstacle_answer,
             steps::{add_earlier_steps, step_id, wants_receipt_fence},
             waiting::waiting,
@@ -65,8 +66,14 @@ impl<L: Log> Reply<'_, L> {
         }
         let is_held = matches!(decided, Ok(Decided { answer: data::ClaimAnswer::Indeterminate { .. }, .. }));
         let held = if is_held { Box::pin(self.held_because()).await } else { None };
+        let finished = match (&decided, request.recovery.each.as_deref()) {
+            (Ok(Decided { answer: data::ClaimAnswer::New { head, .. }, .. }), Some(EachRequest::Step(Some(after)))) => {
+                Some(Box::new(Box::pin(items::finished(replica, target, head, *after)).await?))
+            }
+            _ => None,
+        };
         let answer = decided.and_then(|Decided { index, now, mut answer }| {
-            let recovery = self.recovery(&mut answer, held)?;
+            let recovery = AnswerRecovery { finished, ..self.recovery(&mut answer, held)? };
             Ok(ClaimAnswer { attempt_id, index, recovery, found: self.found(now, answer)? })
         });
         answer.map_err(|refusal| match refusal.code {
@@ -158,7 +165,7 @@ impl<L: Log> Reply<'_, L> {
             recovery.wants_receipt_fence = wants_receipt_fence(&head.terms);
         }
         recovery.recovering = grant.begun_before;
-        recovery.items = head.terms.items().map(|items| (*items, items.pause_ms(replica.log.now())));
+        recovery.items = head.terms.items().map(|items| (*items, items.pause_ms(1, replica.log.now())));
         // The step couldn't count an item that a restore has lost, so its outcome is not taken.
         recovery.proof =
             (!recovery.nested && !request.recovery.is_item()).then(|| target.names.proof(request, grant.fence()));

@@ -10,7 +10,8 @@ use sha2::{Digest, Sha256};
 
 use crate::service::{
     replica::{Replica, Target, log::Log, names::Names},
-    request::{ClaimRequest, Labels, Outcome},
+    request::{ClaimRequest, EachRequest, Labels, Outcome},
+    view::items,
 };
 
 /// The labels that the proxy and the middleware give every request. Indexing them would make every record larger.
@@ -148,7 +149,11 @@ pub(crate) fn claim_terms(target: &Target, claim: &ClaimRequest, outcome: Option
         (claim.recovery.step_of.is_none() && !claim.recovery.is_item()) || name != STEP_ID_LABEL
     };
     let labels = Labels::stored(claim.labels.as_map().clone().into_iter().filter(is_wanted).collect());
-    terms(target, &labels, outcome, sends_key)
+    let mut terms = terms(target, &labels, outcome, sends_key);
+    if let Some(EachRequest::Item(step, ..)) = claim.recovery.each.as_deref() {
+        terms.push(items::term(&target.names, &step.operation, &step.key));
+    }
+    terms
 }
 
 /// The labels and search terms that an outcome adds to its record, if any. `fence` is the reporter's.

@@ -87,17 +87,18 @@ pub(crate) fn step_of(
 
 /// Checks what a claim says about items. An item has its step's operation, so the same credentials cover both.
 pub(crate) fn each(claim: &ClaimRequest, target: &Target) -> Result<Option<EachClaim>, Refusal> {
-    let (step, fence) = match claim.recovery.each.as_deref() {
+    let (step, fence, limit) = match claim.recovery.each.as_deref() {
         None => return Ok(None),
-        Some(EachRequest::Step) => return Ok(Some(EachClaim::Step)),
-        Some(EachRequest::Item(step, fence)) => (step.clone().within(target.id.tenant.clone()), *fence),
+        Some(EachRequest::Step(_)) => return Ok(Some(EachClaim::Step)),
+        Some(EachRequest::Item(step, fence, limit)) => (step.clone().within(target.id.tenant.clone()), *fence, *limit),
     };
     if step.operation != target.id.operation || !is_step_name(&target.names, &step, &target.id) {
         return Err(Refusal::invalid(
             "an item has the operation of the step in item_of, a key that starts with its downstream key, and no principal",
         ));
     }
-    Ok(Some(EachClaim::Item(Name::of(&Target::under(target.names.clone(), step).record), fence)))
+    let step = Name::of(&Target::under(target.names.clone(), step).record);
+    Ok(Some(limit.map_or(EachClaim::StagedItem(step, fence), |limit| EachClaim::Item(step, fence, limit))))
 }
 
 /// The same for a step of a request, if the caller may see it.

@@ -190,7 +190,7 @@ pub(crate) fn first_request(replica: &Replica<impl Log>, tenant: &Tenant, term: 
 }
 
 /// Reads the index entries of one term, by default up to [`ENTRIES_MAX`].
-struct Entries {
+pub(crate) struct Entries {
     term: SearchTerm,
     /// None once all of them are read.
     after: Option<RecordRef>,
@@ -202,7 +202,18 @@ impl Entries {
         Self { term, after: Some(search::start(tenant, term)), pages_left: ENTRIES_MAX / limits::PAGE_STEP_RECORDS }
     }
 
-    async fn next_page(&mut self, replica: &Replica<impl Log>) -> Option<Vec<(RecordRef, Arc<Head>)>> {
+    /// Reads up to so many pages of the entries that follow this place.
+    pub(crate) fn after(tenant: &Tenant, term: SearchTerm, place: semel_core::id::KeyedHash, pages: usize) -> Self {
+        let start = search::start(tenant, term);
+        Self { term, after: Some(RecordRef { record: place.max(start.record), ..start }), pages_left: pages }
+    }
+
+    /// The place that the unread entries follow, if there may be any.
+    pub(crate) fn place(&self) -> Option<semel_core::id::KeyedHash> {
+        self.after.as_ref().map(|after| after.record)
+    }
+
+    pub(crate) async fn next_page(&mut self, replica: &Replica<impl Log>) -> Option<Vec<(RecordRef, Arc<Head>)>> {
         self.pages_left = self.pages_left.checked_sub(1)?;
         let (from, term) = (self.after.take()?, self.term);
         let _turn = work::exclusive().await;

@@ -162,9 +162,10 @@ pub(crate) async fn forget(
 }
 
 /// The head that a verdict is about. That of a released step is not the stored one (R69).
-fn judged_head(replica: &Replica<impl Log>, target: &Target) -> Option<Arc<data::Head>> {
-    let stored = replica.records.read().load(&target.record)?;
-    Some(released::reopened(&stored).map_or(stored, Arc::new))
+pub(super) fn judged_head(replica: &Replica<impl Log>, target: &Target) -> Option<Arc<data::Head>> {
+    let state = &*replica.records.read();
+    let stored = state.load(&target.record)?;
+    Some(released::reopened(state, &target.record.tenant, &stored, state.globals().time).map_or(stored, Arc::new))
 }
 
 /// The record's fence as it is at a version: a verdict's outcome is sealed with it. At another version the verdict is

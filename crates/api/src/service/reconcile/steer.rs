@@ -7,7 +7,7 @@ use semel_core::{
     refusal::{Code, Obstacle, Refusal},
 };
 use semel_records::{
-    data::{Command, Head, Resolve, Steering, Verdict},
+    data::{Command, Feature, Head, Resolve, Steering, Verdict},
     rules::{
         State,
         call::{call_schedule, path::skipped_effects},
@@ -40,8 +40,8 @@ pub struct SteerRequest {
     pub reason: Statement,
     /// Makes a repeat of this call change nothing.
     pub request_id: Option<Uuid>,
-    /// Whether it may go on without the steps that its code no longer reaches.
-    pub skip_steps: bool,
+    /// How it goes on. A stop ignores this.
+    pub steering: Steering,
 }
 
 /// Names the steps for which the store has refused to continue a request.
@@ -70,7 +70,10 @@ pub(crate) async fn continue_request(
     caller: &Caller,
     request: SteerRequest,
 ) -> Result<OwnerAnswer, Refusal> {
-    let steering = if request.skip_steps { Steering::Skip } else { Steering::Continue };
+    let steering = request.steering;
+    if steering.unknown_items().is_some() {
+        replica.require_level(Feature::ItemsAsSteps.level()).await?;
+    }
     steer(replica, caller, request, steering).await
 }
 
@@ -128,7 +131,12 @@ async fn steer_one(
     steering: Steering,
 ) -> Result<OwnerAnswer, Refusal> {
     // The history and the audit log show it as a verdict, so the evidence says which decision it was.
-    let word = if matches!(steering, Steering::Stop) { "stopped" } else { "continued" };
+    let word = match steering {
+        Steering::Stop => "stopped",
+        Steering::Continue | Steering::Skip => "continued",
+        Steering::RunItems => "continued, running its unknown items",
+        Steering::HoldItems => "continued, holding its unknown items",
+    };
     let evidence = format!("{word}: {}", reason.as_str());
     let decision = Resolve {
         record: target.record.clone(),

@@ -1,11 +1,12 @@
 //! Converts stored records into their API form: it decrypts their fields, and derives their state at the time of the
 //! read.
 //!
-//! `steps`, `call` and `waiting` add what is shown of a durable function. `obstacle` and `advice` put refusals into
+//! `steps`, `items`, `call` and `waiting` add what is shown of a durable function. `obstacle` and `advice` put refusals into
 //! words.
 
 pub mod advice;
 pub(super) mod call;
+pub mod items;
 pub(super) mod obstacle;
 pub mod steps;
 pub(super) mod waiting;
@@ -86,15 +87,17 @@ impl Loaded {
     }
 
     /// A record that was asked for, or one of its steps, at the applied time. R69: a released step shows as open while its
-    /// call is stopped or overdue, so that a person can decline it.
+    /// call is stopped or overdue, so that a person can decline it. So does a released item, while its step is open.
     pub(crate) fn asked(state: &impl State, known: &Known, record: &RecordRef, head: Arc<Head>) -> Self {
         let now = state.globals().time;
         let is_given_up = |step: &Head| {
-            let Some(call) = step.terms.step_of.map(|call| call.within(&record.tenant)) else { return false };
+            let Some(call) = step.terms.step_of.map(|call| call.within(&record.tenant)) else {
+                return step.terms.item().is_some();
+            };
             let held = known.held.of(&call, || held::shown(state, &call, &*state.load(&call)?, now));
             matches!(held, Some(Held::Stopped | Held::Overdue))
         };
-        let Some(step) = released::reopened(&head).filter(is_given_up) else {
+        let Some(step) = released::reopened(state, &record.tenant, &head, now).filter(is_given_up) else {
             return Self::beside(state, known, record, head, now);
         };
         Self {
@@ -188,7 +191,8 @@ pub(crate) fn record(
     let (indeterminate, why) = match standing {
         Standing::Indeterminate { stored, .. } if *has_other_name => (stored, Some(Reason("other_name".to_owned()))),
         Standing::Indeterminate { stored, .. } if let Some(recovery) = released => {
-            let is_own_attempt = !terms.has_steps() && (!terms.is_step() || recovery.may_have_acted());
+            let is_part = terms.is_step() || terms.item().is_some();
+            let is_own_attempt = !terms.has_steps() && (!is_part || recovery.may_have_acted());
             (stored, Some(Reason(if is_own_attempt { "earlier_attempt" } else { "unfinished" }.to_owned())))
         }
         Standing::Indeterminate { tag, stored, .. } => {

@@ -23,6 +23,7 @@ use crate::{
             self,
             step_names::{known_step, may_see},
         },
+        reconcile::judged_head,
         replica::{Replica, Target, log::Log, names::Names},
         request::is_link,
         view,
@@ -36,8 +37,7 @@ pub(crate) fn add_steps(
     target: &Target,
     record: &mut Record,
 ) -> Result<(), Refusal> {
-    let head = replica.records.read().load(&target.record);
-    let head = head.map(|head| released::reopened(&head).map_or(head, Arc::new));
+    let head = judged_head(replica, target);
     let Some(terms) = head.as_ref().map(|head| &head.terms) else { return Ok(()) };
     let within = |name: Name| name.within(&target.record.tenant);
     let known = Known::default();
@@ -109,7 +109,11 @@ pub(crate) fn add_request(
     let steps = steps().filter(|_| is_own);
     let count = steps.filter(|other| other.within(&step.tenant).operation == step.operation).count();
     // An item has a name of its own, so it is settled like a plain key.
-    let is_item = replica.records.read().load(step).is_some_and(|head| head.terms.item().is_some());
+    let is_item = {
+        let state = &*replica.records.read();
+        let reopened = |head: &Head| released::reopened(state, &step.tenant, head, state.globals().time);
+        state.load(step).is_some_and(|head| reopened(&head).as_ref().unwrap_or(&head).terms.item().is_some())
+    };
     record.recovery.step_count = (!is_item).then(|| u32::try_from(count).unwrap_or(u32::MAX));
     let Some(head) = found else { return Ok(()) };
     let id = names.opened_id(&request, &head.id)?;

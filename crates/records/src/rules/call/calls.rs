@@ -27,7 +27,7 @@ use crate::{
     },
     rules::{
         index::change::amend,
-        restore::{backup_calls, first_effect, losses},
+        restore::{backup_calls, first_effect, losses, lost_items},
         state::State,
     },
 };
@@ -35,14 +35,15 @@ use crate::{
 /// Passes a record's terms to a new attempt at a call. `grant` is the last attempt's, and `new` is what a first one gets.
 pub(crate) fn take_over(state: &impl State, terms: &mut Terms, grant: &Grant, new: Function) {
     terms.function = Some(match terms.function.take() {
-        Some(Function { since, reads, reread, wanted, progress, .. }) => {
+        Some(Function { since, reads, reread, wanted, progress, unknown_items, .. }) => {
             // R49: waiting is no outage, so it must not lengthen the delay after a failure.
             let has_waited = progress.attempt == Some(Attempt::Waiting) && Feature::FreshBackoff.is_on(state.globals());
             let since = if has_waited { new.since } else { since };
             // What an operator has accepted doesn't cover a later restore.
             let is_outdated = reread == Reread::Accepted && grant.granted.position < losses::loss(state).floor;
             let wanted = if new.runner == Runner::Worker { wanted } else { new.wanted };
-            Function { since, reads, reread: if is_outdated { Reread::No } else { reread }, wanted, ..new }
+            let reread = if is_outdated { Reread::No } else { reread };
+            Function { since, reads, reread, wanted, unknown_items, ..new }
         }
         None => {
             // The request becomes a durable function, which needs its arguments in place of what was kept.
@@ -62,6 +63,9 @@ pub(crate) fn turn(
     ready_at: Time,
     now: Time,
 ) -> Result<Time, Held> {
+    if lost_items::awaits_decision(state, head) {
+        return Err(Held::Restored);
+    }
     let is_worker = runner == Some(Runner::Worker);
     // R86 rules out a cancellation, and R53 that the key of a promised call was freed.
     let is_wanted = || function.progress.is_promised && backup_calls::is_trusted(state, head);

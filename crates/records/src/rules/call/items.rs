@@ -1,6 +1,6 @@
-//! Runs the items of a step (R75 to R78).
+//! Runs the items of a step, such as the mails of a newsletter (R75 to R78, R95 and R96).
 //!
-//! An item is a staged key that names its step. The step counts its items and doesn't list them, so no command costs
+//! An item is a key that names its step. The step counts its items and doesn't list them, so no command costs
 //! more as they grow in number. `change` keeps the counts, and `read` ends an item with its step.
 //!
 //! # Rules
@@ -12,7 +12,17 @@
 //! - R76 a finished item is kept exactly as long as its step's record
 //! - R77 a step with items counts as an effect, and gets no result while an item is open. An item's outcome is a new
 //!   result of its call, and settling one wakes that call
-//! - R78 once three items in a row have begun without an outcome, each further one waits twice as long as the last
+//! - R78 an outage of the provider doesn't hold the whole list. Once `limit + 2` items in a row have begun without an
+//!   outcome, each further one waits twice as long as the last. A staged item has the limit 1
+//!
+//! From feature level 10:
+//!
+//! - R95 an item can fail as a step does. One that asks for a person is held under `resend` too, and one that waits is
+//!   no failure. One that was released counts once for R78, and a person can give it an outcome while its step is open
+//! - R96 if a step with items has asked for a person, its grants say that an operator has continued it, until a new item
+//!   begins. The SDKs ask this way about different items that have one id
+
+use std::sync::Arc;
 
 use semel_core::{
     id::{Fence, Tenant, Time},
@@ -22,14 +32,18 @@ use semel_core::{
 use super::steps;
 use crate::{
     data::{
-        Each, EachClaim, Grant, Head, Item, Items, Moment, Name, OnFailure, RecordRef, Request, Standing, StepOf,
-        Stored,
+        Each, EachClaim, Feature, Grant, Head, Item, Items, Moment, Name, OnFailure, ReasonTag, RecordRef, Request,
+        Standing, StepOf, Stored, Tally, UnknownItems,
     },
     rules::{
         answers::stale,
-        index::change::amend_items,
+        index::change::{amend, amend_items},
         key::read,
-        restore::{marks::Mark, quarantine::Gap},
+        restore::{
+            lost_items,
+            marks::Mark,
+            quarantine::{self, Gap},
+        },
         state::State,
     },
 };
@@ -39,6 +53,7 @@ struct Running {
     fence: Fence,
     items: Items,
     call: StepOf,
+    call_head: Arc<Head>,
 }
 
 fn running(state: &impl State, tenant: &Tenant, step: Name, now: Time) -> Result<Running, Refusal> {
@@ -51,26 +66,59 @@ fn running(state: &impl State, tenant: &Tenant, step: Name, now: Time) -> Result
     let last = state.load(&request.within(tenant)).and_then(|call| call.grant().map(|grant| grant.fence()));
     let fence = last.filter(|fence| *fence < grant.fence()).ok_or_else(stale)?;
     let call = StepOf { request, fence, is_optional: false };
-    if steps::running_request(state, &call, tenant, now)?.terms.function.as_ref().is_some_and(|it| it.is_stopped) {
+    let call_head = steps::running_request(state, &call, tenant, now)?;
+    if call_head.terms.function.as_ref().is_some_and(|it| it.is_stopped) {
         let detail = "stopped: an operator has stopped this item's call; `semel continue` lets it go on";
         return Err(Refusal::new(Code::WrongState, detail));
     }
-    Ok(Running { fence: grant.fence(), items: *items, call })
+    Ok(Running { fence: grant.fence(), items: *items, call, call_head })
 }
 
 /// The step of an item's claim. None for any other claim.
 fn of_claim(state: &impl State, request: &Request<'_>, now: Time) -> Result<Option<Running>, Refusal> {
-    let Some(EachClaim::Item(step, fence)) = request.options.each else { return Ok(None) };
+    let Some((step, fence)) = request.options.each.and_then(EachClaim::step) else { return Ok(None) };
     let step = running(state, &request.claim.record.tenant, step, now)?;
     if step.fence == fence { Ok(Some(step)) } else { Err(stale()) }
 }
 
 /// R75: refuses the claim of an item that may not start, even if it would only get a result.
-pub(crate) fn check_claim(state: &impl State, request: &Request<'_>, now: Time) -> Result<(), Refusal> {
-    of_claim(state, request, now).map(drop)
+pub(crate) fn check_claim(
+    state: &impl State,
+    request: &Request<'_>,
+    item: Standing<'_>,
+    now: Time,
+) -> Result<(), Refusal> {
+    // A claim whose answer was lost gets its grant again. Otherwise nobody could release the item, and it would be held.
+    let is_repeat = limit_of(request).is_some()
+        && matches!(item, Standing::InProgress { grant, lapsed: false, .. } if grant.attempt_id == request.claim.attempt_id);
+    if is_repeat { Ok(()) } else { of_claim(state, request, now).map(drop) }
 }
 
-/// R75 and R78: refuses to begin an item that may not start.
+fn limit_of(request: &Request<'_>) -> Option<u32> {
+    request.options.each?.limit()
+}
+
+/// R78: refuses to grant a further item during a pause. One that may have acted is not a further one.
+pub(crate) fn check_start(
+    state: &impl State,
+    request: &Request<'_>,
+    item: Standing<'_>,
+    now: Time,
+) -> Result<(), Refusal> {
+    let is_further = || item.present().is_none_or(|(head, _)| head.tally() == Tally::None);
+    let Some(limit) = limit_of(request).filter(|_| is_further()) else { return Ok(()) };
+    of_claim(state, request, now)?.map_or(Ok(()), |step| check_pause(&step.items, limit, now))
+}
+
+fn check_pause(items: &Items, limit: u32, now: Time) -> Result<(), Refusal> {
+    let detail = "the last items have ended without an outcome, so the next one waits; end the attempt";
+    match items.pause_ms(limit, now) {
+        0 => Ok(()),
+        pause_ms => Err(Refusal::new(Code::WrongState, detail).retry_after_ms(pause_ms)),
+    }
+}
+
+/// R75 and R78: refuses to begin a staged item that may not start.
 pub(crate) fn check_begin(
     state: &impl State,
     record: &RecordRef,
@@ -83,36 +131,78 @@ pub(crate) fn check_begin(
     if grant.fence() < step.fence {
         return Err(stale());
     }
-    let pause_ms = step.items.pause_ms(now);
-    if pause_ms > 0 && !grant.ever_begun() {
-        let detail = "the last items have ended without an outcome, so the next one waits; end the attempt";
-        return Err(Refusal::new(Code::WrongState, detail).retry_after_ms(pause_ms));
-    }
-    Ok(())
+    if grant.ever_begun() { Ok(()) } else { check_pause(&step.items, 1, now) }
 }
 
 /// R75: the period in which an attempt at this item may have been lost. `head` is the item's.
 pub(crate) fn gap(state: &impl State, request: &Request<'_>, head: Option<&Head>, now: Time) -> Option<Gap> {
-    steps::gap(state, &of_claim(state, request, now).ok()??.call, &request.claim.record.tenant, head, now)
+    let step = of_claim(state, request, now).ok()??;
+    let runs = lost_items::decision(state, &step.call_head) == Some(UnknownItems::Run);
+    steps::gap(state, &step.call, &request.claim.record.tenant, head, now).filter(|_| !runs)
+}
+
+/// R79: refuses an item that may have been lost in this gap, unless an operator has said what becomes of such items.
+pub(crate) fn check_decided(state: &mut impl State, request: &Request<'_>, gap: Gap, now: Time) -> Result<(), Refusal> {
+    of_claim(state, request, now)?.map_or(Ok(()), |step| lost_items::ask(state, &step.call, request, gap, now))
+}
+
+/// R79: whether the claim is for an item that only a restore has left without an outcome, and that is to run.
+pub(crate) fn runs_again(state: &impl State, request: &Request<'_>, item: &Head, now: Time) -> bool {
+    let runs = |step: Running| lost_items::decision(state, &step.call_head) == Some(UnknownItems::Run);
+    of_claim(state, request, now).is_ok_and(|step| step.is_some_and(runs))
+        && quarantine::shown_reason(state, item, now) == Some(ReasonTag::Restored)
 }
 
 /// What the first attempt of this claim stores.
 pub(crate) fn first_terms(state: &impl State, request: &Request<'_>, moment: Moment) -> Option<Each> {
     Some(match request.options.each? {
         EachClaim::Step => Each::Step(Items { origin: moment.position, ..Items::default() }),
-        EachClaim::Item(step, _) => {
-            let origin = state.load(&step.within(&request.claim.record.tenant))?.terms.items()?.origin;
-            Each::Item(Item { step, origin, checked_at: moment.at })
+        EachClaim::StagedItem(step, _) | EachClaim::Item(step, ..) => {
+            let record = &request.claim.record;
+            let origin = state.load(&step.within(&record.tenant))?.terms.items()?.origin;
+            let was_released = |old: Arc<Head>| {
+                let is_own = old.released_step().and_then(|it| it.terms.item()).is_some_and(|it| it.origin == origin);
+                is_own && !Standing::of(Some(&old), moment.at, state.globals()).is_gone()
+            };
+            let is_first_try = limit_of(request).is_some() && !state.load(record).is_some_and(was_released);
+            Each::Item(Item { step, origin, checked_at: moment.at, is_first_try })
         }
     })
 }
 
-/// R65: takes note of an item that is being granted or held. One that can't be sent again would hold a restored call.
-pub(crate) fn note_claim(state: &mut impl State, request: &Request<'_>, moment: Moment) {
+/// Takes note of an item that is being granted or held. It counted as `old` until now.
+pub(crate) fn note_claim(state: &mut impl State, request: &Request<'_>, old: Tally, head: &Head, moment: Moment) {
+    if let Some((limit, item)) = limit_of(request).zip(head.terms.item()) {
+        let is_new = item.is_first_try && head.tally() == Tally::Begun && !matches!(old, Tally::Begun | Tally::Lost);
+        amend_items(state, &request.claim.record.tenant, item, moment.at, |items| {
+            (items.limit, items.is_accepted) = (items.limit.max(limit), items.is_accepted && !is_new);
+        });
+    }
+    // R65: an item that can't be sent again would hold a restored call.
     if request.options.on_failure == Some(OnFailure::Hold)
         && let Ok(Some(step)) = of_claim(state, request, moment.at)
     {
         Mark::HeldHalfway.set(state, &step.call.request.within(&request.claim.record.tenant), moment);
+    }
+}
+
+/// A record that its owner has just suspended, if it is an item that R95 applies to.
+fn suspended(state: &impl State, record: &RecordRef) -> Option<Item> {
+    let head = state.load(record).filter(|head| matches!(head.stored, Stored::Indeterminate(..)))?;
+    head.terms.item().copied().filter(|_| Feature::ItemsAsSteps.is_on(state.globals()))
+}
+
+/// R95: takes note that the owner of a record has just asked for a person.
+pub(crate) fn note_question(state: &mut impl State, record: &RecordRef, now: Time) {
+    if suspended(state, record).is_some() {
+        amend(state, record, now, |head| head.terms.edit(|terms| terms.needs_person = true));
+    }
+}
+
+/// R95: takes note that the owner of a record has just said that its outcome comes later.
+pub(crate) fn note_wait(state: &mut impl State, record: &RecordRef, now: Time) {
+    if let Some(item) = suspended(state, record) {
+        amend_items(state, &record.tenant, &item, now, Items::end_row);
     }
 }
 

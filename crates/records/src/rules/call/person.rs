@@ -12,7 +12,7 @@ use semel_core::id::{Tenant, Time};
 
 use super::{calls, wait_events};
 use crate::{
-    data::{RecordRef, Stored, Terms},
+    data::{Each, Feature, RecordRef, Stored, Terms},
     rules::{
         index::change::{amend, amend_progress},
         state::State,
@@ -42,7 +42,16 @@ pub(crate) fn note_unsupported(state: &mut impl State, call: &RecordRef, now: Ti
 pub(crate) fn dismiss(state: &mut impl State, tenant: &Tenant, call: &Terms, now: Time) {
     for step in call.all_steps().map(|step| step.within(tenant)) {
         if state.load(&step).is_some_and(|head| head.terms.needs_person) {
-            amend(state, &step, now, |head| head.terms.edit(|terms| terms.needs_person = false));
+            let accepts = Feature::ItemsAsSteps.is_on(state.globals());
+            amend(state, &step, now, |head| {
+                head.terms.edit(|terms| {
+                    terms.needs_person = false;
+                    // R96
+                    if let Some(Each::Step(items)) = &mut terms.each {
+                        items.is_accepted = accepts;
+                    }
+                })
+            });
         }
     }
 }

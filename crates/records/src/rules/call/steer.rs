@@ -17,7 +17,7 @@ use crate::{
         index::{change::load_for_update, history::add_row},
         key::reconcile,
         obstacle,
-        restore::other_names,
+        restore::{lost_items, other_names},
         state::State,
     },
 };
@@ -40,7 +40,7 @@ pub(crate) fn apply(
     match old.terms.role() {
         Role::Call(_) => {}
         _ if !matches!(standing, Standing::Indeterminate { .. }) => return Err(wrong_state(standing.word())),
-        Role::Request(_) if steering != Steering::Stop => {}
+        Role::Request(_) if matches!(steering, Steering::Skip | Steering::Continue) => {}
         Role::Request(_) | Role::Step | Role::Key => {
             return Err(Refusal::invalid(
                 "only a call of a durable function can be stopped, and only a request with steps can be continued; \
@@ -48,14 +48,20 @@ pub(crate) fn apply(
             ));
         }
     }
-    if steering == Steering::Continue && !path::skipped_effects(&old.terms).is_empty() {
+    if !matches!(steering, Steering::Skip | Steering::Stop) && !path::skipped_effects(&old.terms).is_empty() {
         return Err(obstacle::skips_effects());
+    }
+    if steering == Steering::Continue && lost_items::awaits_decision(state, &old) {
+        return Err(lost_items::undecided());
     }
     let mut new = Head { version: moment.position, ..(*old).clone() };
     new.terms.edit(|terms| match (steering, &mut terms.function) {
         (Steering::Stop, Some(function)) => function.is_stopped = true,
         _ => go_on(terms, moment),
     });
+    if let Some(decision) = steering.unknown_items() {
+        new.terms.edit(|terms| terms.function.iter_mut().for_each(|call| lost_items::decide(state, call, decision)));
+    }
     if steering != Steering::Stop && Feature::SafeRestores.is_on(state.globals()) {
         new.terms.edit(|terms| terms.function.iter_mut().for_each(|call| call.progress.continued = moment.position));
     }

@@ -25,6 +25,7 @@ use crate::{
         admin::tenant::open_tenant,
         index::change::{amend, amend_progress},
         key::repeat,
+        restore::lost_items,
         state::State,
     },
 };
@@ -65,6 +66,7 @@ fn waits_for_inner_call(call: &Terms, step: Name) -> bool {
 
 /// Takes note that the attempt at a call has just ended with a wait.
 pub(crate) fn note_wait(state: &mut impl State, call: &RecordRef, data: Option<&Sealed>, now: Time) {
+    let awaits_decision = state.load(call).is_some_and(|head| lost_items::awaits_decision(state, &head));
     amend(state, call, now, |head| {
         if head.terms.progress().is_none_or(|progress| progress.attempt != Some(Attempt::Waiting)) {
             return;
@@ -72,6 +74,7 @@ pub(crate) fn note_wait(state: &mut impl State, call: &RecordRef, data: Option<&
         head.terms.edit(|terms| {
             let Some(function) = &mut terms.function else { return };
             let may_need_person = terms.needs_person
+                || awaits_decision
                 || function.is_stopped
                 || function.is_overdue(now)
                 || function.progress.is_refused

@@ -132,9 +132,15 @@ fn count_item(state: &mut impl State, tenant: &Tenant, old: Option<&Head>, new: 
         amend_items(state, tenant, item, now, |items| items.count(before, after, now));
     }
     let standing = |head| Standing::of(head, now, state.globals());
-    if matches!(standing(old), Standing::Indeterminate { .. })
-        && !standing(Some(new)).is_open()
-        && let Some(call) = read::step_of(state, tenant, item, now).and_then(|step| step.terms.step_of)
+    // The step's running attempt knows what becomes of its own items. It may have gone to sleep over any other.
+    let is_news = |step: &Arc<Head>| match standing(old) {
+        Standing::Indeterminate { .. } => true,
+        _ if before == after || !Feature::ItemsAsSteps.is_on(state.globals()) => false,
+        Standing::InProgress { grant, .. } => step.grant().is_some_and(|step| grant.fence() < step.fence()),
+        _ => after == Tally::Finished,
+    };
+    if !standing(Some(new)).is_open()
+        && let Some(call) = read::step_of(state, tenant, item, now).filter(is_news).and_then(|step| step.terms.step_of)
     {
         let call = call.within(tenant);
         amend_progress(state, &call, now, |progress| progress.waits.woken_at = progress.waits.woken_at.or(Some(now)));

@@ -31,7 +31,7 @@ use crate::{
         Attempt, Claim, ClaimAnswer, ClaimOptions, Completed, EARLIER_FENCES_MAX, Effective, ExpiredClaims,
         ExpiredReason, Feature, Fingerprints, Function, Globals, Grant, Head, Held, Identities, Indeterminate,
         LapseRule, Moment, Name, OnFailure, Path, Progress, Reason, ReasonTag, RecordRef, Recovery, Replay, Request,
-        Role, Runner, Standing, StateWord, Steps, Stored, Terms,
+        Role, Runner, Standing, StateWord, Steps, Stored, Tally, Terms,
     },
     rules::{
         admin::{
@@ -75,7 +75,7 @@ enum Change {
     Takeover,
     /// The next owner of an indeterminate record, as its `on_failure` allows.
     Recovery,
-    /// A first owner again, over an expired record or one that was held in vain.
+    /// A first owner again, over an expired record, one that was held in vain, or an item that runs again by R79.
     Again,
 }
 
@@ -150,7 +150,11 @@ pub(crate) fn apply(state: &mut impl State, request: &Request<'_>, moment: Momen
     };
     let is_read = options.step_of.is_some_and(|of| call_path::is_read(state, &of, request));
     let gap = gap.filter(|_| !matches!(change, Change::Recovery) && !is_read && options.call.link.is_none());
+    if let Some(gap) = gap.filter(|_| bar.is_none()) {
+        items::check_decided(state, request, gap, now)?;
+    }
     let head = quota::admit(state, request, head, policy, moment)?;
+    let old_tally = head.as_ref().map_or(Tally::None, |head| head.tally());
     let head = NewAttempt { request, policy, declared, change, moment }.store(state, head.as_ref(), gap)?;
     match &options.step_of {
         Some(of) if is_read => calls::enlist_read(state, of, &claim.record, now),
@@ -160,7 +164,7 @@ pub(crate) fn apply(state: &mut impl State, request: &Request<'_>, moment: Momen
     links::enlist(state, request, now);
     checks::enlist(state, &claim.record, &head, now);
     first_effect::note_step(state, request, is_read, moment);
-    items::note_claim(state, request, moment);
+    items::note_claim(state, request, old_tally, &head, moment);
     bar.iter().for_each(|bar| bar.enforce(state, request, moment));
     match gap {
         None => Ok(ClaimAnswer::New { head, repeated: false }),
@@ -264,7 +268,7 @@ fn by_precedence<'a>(
     if holder != Name::of(&claim.record) {
         return Err(obstacle::moved());
     }
-    items::check_claim(state, request, now)?;
+    items::check_claim(state, request, standing, now)?;
     if let Some(of) = &options.step_of
         && let Ok(running) = steps::running_request(state, of, &claim.record.tenant, now)
     {
@@ -332,6 +336,9 @@ fn by_precedence<'a>(
             in_progress(state, grant, grant.lease_ms.into())
         }
         Standing::InProgress { grant, .. } if !grant.ever_begun() => Decided::Change(Change::Takeover, declared()?),
+        Standing::Indeterminate { head, .. } if items::runs_again(state, request, head, now) => {
+            Decided::Change(Change::Again, declared()?)
+        }
         Standing::InProgress { head, grant, .. } | Standing::Indeterminate { head, grant, .. } => {
             let (change, since, tag, stored) = match standing {
                 Standing::Indeterminate { since, tag, stored, .. } => (Change::Recovery, since, tag, stored),
@@ -390,6 +397,9 @@ fn by_precedence<'a>(
     };
     if let (Decided::Change(..), Some(of)) = (&decided, &options.step_of) {
         steps::check_start(state, of, request, now)?;
+    }
+    if let Decided::Change(..) = decided {
+        items::check_start(state, request, standing, now)?;
     }
     Ok(decided)
 }

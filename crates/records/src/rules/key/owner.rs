@@ -87,6 +87,8 @@ pub(crate) fn apply(
                 wait_events::note_delay(state, record, record, *delay, moment)
             }
             (Some(OwnerOption::NeedsPerson), Some(call)) => person::note_question(state, &call, record, now),
+            (Some(OwnerOption::NeedsPerson), None) => items::note_question(state, record, now),
+            (Some(OwnerOption::Delayed(Delay { is_wait: true, .. }, _)), None) => items::note_wait(state, record, now),
             (Some(OwnerOption::CallEnded(CallEnding::Wait, data)), _) => {
                 wait_events::note_wait(state, record, data.as_ref(), now)
             }

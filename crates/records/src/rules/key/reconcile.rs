@@ -172,7 +172,7 @@ fn store_verdict(
     let has_receipt = details.is_some_and(|it| it.receipt.is_some());
     let is_declined_by_hand = is_refusal && !has_receipt && !options.is_automatic();
     let may_reopen = matches!(command.verdict, Verdict::Completed(_)) && !options.is_automatic();
-    let reopened = released::reopened(&stored).filter(|_| may_reopen).map(Arc::new);
+    let reopened = released::reopened(state, &command.record.tenant, &stored, now).filter(|_| may_reopen).map(Arc::new);
     let is_released = reopened.is_some();
     let found = unsettled(state, reopened.unwrap_or_else(|| stored.clone()), &command.by.digest, now)?;
     let (by, terms) = (&command.by, &found.stored.terms);
@@ -352,7 +352,7 @@ fn check_no_effect(
                       then let it finish or resolve it as completed";
         return Err(Refusal::new(Code::WrongState, detail));
     }
-    if head.terms.needs_person && head.terms.is_step() && options.is_automatic() {
+    if head.terms.needs_person && (head.terms.is_step() || head.terms.item().is_some()) && options.is_automatic() {
         // R80: it would run again and ask again.
         return Err(Refusal::new(Code::WrongState, "this step has asked for a person, so a resolver can't free it"));
     }

@@ -1,12 +1,13 @@
 //! The commands that start a quarantine after a restore or a disk rollback, and that end it.
 //!
 //! `quarantine` and `losses` say what may be lost, `other_names`, `first_effect` and `receipts` what follows for a request,
-//! and `marks` remembers what they need to know. `revocation` repeats what lost writes have revoked, and
-//! `backup_calls` releases the calls that have lost nothing.
+//! and `marks` remembers what they need to know. `revocation` repeats what lost writes have revoked,
+//! `backup_calls` releases the calls that have lost nothing, and `lost_items` asks about the items of the others.
 
 pub mod backup_calls;
 pub(super) mod first_effect;
 pub mod losses;
+pub mod lost_items;
 pub mod marks;
 pub mod other_names;
 pub mod quarantine;

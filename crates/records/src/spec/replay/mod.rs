@@ -52,6 +52,11 @@ const EXEMPT: &[(&str, Unnoticed)] = &[
     ("rules/call/optional.rs is_deferred LastSteps", Unnoticed::Off),
     ("rules/call/optional.rs supersede LastSteps", Unnoticed::Off),
     ("rules/call/optional.rs note_new_step LastSteps", Unnoticed::Off),
+    ("rules/call/items.rs suspended ItemsAsSteps", Unnoticed::Off),
+    ("rules/call/person.rs dismiss ItemsAsSteps", Unnoticed::Off),
+    ("rules/call/released.rs keep ItemsAsSteps", Unnoticed::Off),
+    ("rules/index/change.rs count_item ItemsAsSteps", Unnoticed::Off),
+    ("rules/restore/lost_items.rs ask ItemsAsSteps", Unnoticed::Off),
     // These store the level and choose its version byte, and both are in the hash of the state.
     ("rules/admin/cluster.rs form level", Unnoticed::Both),
     ("rules/admin/cluster.rs raise_level level", Unnoticed::Both),

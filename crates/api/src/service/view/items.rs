@@ -1,0 +1,84 @@
+//! Reads the items of a step: the finished ones for its next attempt, and their counts for a progress bar.
+//!
+//! An attempt runs each item before it reads the next, so it can't ask about many at once. Without a list, resuming a
+//! mailing would take one round trip for each mail that has gone. So every item has a search term of its step.
+
+use std::collections::BTreeMap;
+
+use semel_core::{
+    id::{Key, KeyedHash, Operation},
+    limits,
+    refusal::Refusal,
+};
+use semel_records::{
+    data::{Head, RecordRef, SearchTerm, Stored},
+    rules::State,
+};
+
+use super::steps::step_id;
+use crate::{
+    auth::Caller,
+    service::{
+        read::search::Entries,
+        replica::{Replica, Target, log::Log, names::Names},
+    },
+};
+
+/// The index entries that one answer covers.
+const PAGE_ENTRIES: usize = 4096;
+
+/// A page of a step's finished items.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Finished {
+    /// Their keys, without the step's downstream key.
+    pub keys: Vec<String>,
+    /// Where the next page begins.
+    pub cursor: Option<KeyedHash>,
+}
+
+/// The search term of a step's items. No normalized text has a line break.
+pub(crate) fn term(names: &Names, step: &Operation, key: &Key) -> SearchTerm {
+    names.term(&format!("items\n{}\n{}", step.as_str(), key.as_str()))
+}
+
+/// The finished items of a step whose entries follow this place in the index.
+pub(crate) async fn finished(
+    replica: &Replica<impl Log>,
+    step: &Target,
+    head: &Head,
+    after: KeyedHash,
+) -> Result<Finished, Refusal> {
+    let Target { names, id, .. } = step;
+    let origin = head.terms.items().map(|items| items.origin);
+    // A step of an earlier call with the same key had the same term.
+    let is_finished = |(_, item): &(RecordRef, std::sync::Arc<Head>)| {
+        matches!(item.stored, Stored::Completed(..)) && item.terms.item().is_some_and(|it| Some(it.origin) == origin)
+    };
+    let pages = PAGE_ENTRIES / limits::PAGE_STEP_RECORDS;
+    let mut entries = Entries::after(&id.tenant, term(names, &id.operation, &id.key), after, pages);
+    let (prefix, mut keys) = (names.downstream_key(id), Vec::new());
+    while let Some(items) = entries.next_page(replica).await {
+        for (record, item) in items.into_iter().filter(is_finished) {
+            keys.extend(names.opened_id(&record, &item.id)?.key.as_str().strip_prefix(&*prefix).map(str::to_owned));
+        }
+    }
+    Ok(Finished { keys, cursor: entries.place() })
+}
+
+/// How many items are done and declined, by the name of each step of a call that the caller may see.
+pub(crate) fn counts(replica: &Replica<impl Log>, caller: &Caller, call: &Target) -> BTreeMap<String, (u32, u32)> {
+    let steps: Vec<_> = {
+        let state = replica.records.read();
+        let head = state.load(&call.record);
+        let steps = head.iter().flat_map(|head| head.terms.all_steps());
+        steps.filter_map(|step| Some((step, *state.load(&step.within(&call.record.tenant))?.terms.items()?))).collect()
+    };
+    let mut counts = BTreeMap::new();
+    for (step, items) in steps {
+        if let Some(id) = step_id(replica, caller, call, step) {
+            let (done, declined): &mut (u32, u32) = counts.entry(id.operation.as_str().to_owned()).or_default();
+            (*done, *declined) = (done.saturating_add(items.done), declined.saturating_add(items.declined));
+        }
+    }
+    counts
+}
