@@ -2,19 +2,29 @@
 
 import asyncio
 import contextlib
+import copy
+import dataclasses
 import gc
+import itertools
 import json
+import threading
 import time
 import tracemalloc
 
 import pytest
 import semel
-from semel import ConfigurationError, Counts, Declined, NoEffect, Pending
+from hypothesis import given
+from hypothesis import strategies as st
+from semel import ConfigurationError, Counts, Declined, Later, NeedsPerson, NoEffect, Pending
 from semel._attempt.answers import outcome_of_refusal
-from semel._durable import each
+from semel._durable import item_pass
 from semel._durable.attempt import current
-from semel._transport.bridge import resolved
+from semel._durable.item_writes import ItemWrites
+from semel._stored.step_keys import step_key
+from semel._transport.bridge import resolved, run_blocking, running_loop
 from semel._transport.connections import _parse_head
+from semel._values.item_values import digest
+from semel.imports import import_rows
 
 from .node import until
 from .support import PACKAGE, must_not_run
@@ -22,6 +32,11 @@ from .test_call_rules import finish
 from .test_durable import ANN, fails
 
 SCENARIOS = json.loads((PACKAGE.parents[1] / "conformance/each.json").read_text())
+JSON = st.recursive(
+    st.none() | st.integers(-3, 3) | st.text("ab", max_size=2),
+    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text("ab", max_size=1), inner),
+    max_leaves=8,
+)
 
 
 def held(client):
@@ -32,43 +47,94 @@ def held(client):
 class Provider:
     def __init__(self, client, faults):
         self.client, self.faults = client, {item: list(tries) for item, tries in faults.items()}
-        self.ran, self.keys, self.not_before, self.mistakes = "", {}, 0, []
+        self.ran, self.keys, self.not_before, self.mistakes = [], {}, 0, []
+        self.running, self.limit, self.side_by_side = set(), 1, 1
 
     def __call__(self, item, key):
-        self.ran += item
-        if self.keys.setdefault(item, key) != key or time.monotonic() < self.not_before:
+        return self._in_task(item, key) if running_loop() else run_blocking(self._try(item, key, time.sleep))
+
+    async def _in_task(self, item, key):
+        await self._try(item, key, asyncio.sleep)
+
+    async def _try(self, item, key, sleep):
+        is_early = time.monotonic() < self.not_before
+        self.ran.append(item)
+        self.running.add(item)
+        if self.keys.setdefault(item, key) != key or is_early or len(self.running) > self.limit:
             self.mistakes.append(item)
-        fault, _, ms = (self.faults[item].pop(0) if self.faults.get(item) else "").partition(" ")
+        try:
+            give_up = time.monotonic() + 10
+            while len(self.ran) < self.side_by_side and time.monotonic() < give_up:
+                await resolved(sleep(0.005))
+            self.mistakes += [item] * (len(self.ran) < self.side_by_side)
+            fault, _, ms = (self.faults[item].pop(0) if self.faults.get(item) else "").partition(" ")
+            await resolved(sleep(0.2 if fault == "slow" else 0))
+            self._fail(fault, int(ms) / 1000 if ms else None)
+        finally:
+            self.running.discard(item)
+
+    def _fail(self, fault, seconds):
         if fault == "no_effect":
-            self.not_before = time.monotonic() + int(ms or 0) / 1000
-            raise NoEffect("429", retry_after=int(ms) / 1000 if ms else None)
-        if fault in ("declined", "error"):
-            raise Declined("bounced") if fault == "declined" else TimeoutError()
+            self.not_before = time.monotonic() + (seconds or 0)
+            raise NoEffect("429", retry_after=seconds)
+        if fault == "later":
+            raise Later(seconds)
+        if error := {"declined": Declined("bounced"), "error": TimeoutError(), "needs_person": NeedsPerson("?")}.get(
+            fault
+        ):
+            raise error
         if fault == "stop":
-            [call] = (one for one in self.client.records.list(state="in_progress") if one.get("durable"))
-            self.client.records.call("/v1/stop", {"record": call["record"], "reason": "wrong text"})
+            self.client.records.call("/v1/stop", {"record": call_of(self.client)["record"], "reason": "wrong text"})
         if fault == "hand_over":
             current.get()[0].hand_over()
+
+
+def call_of(client):
+    [call] = (one for one in client.records.list(operation="mailing"))
+    return client.records.get(call["record"])
+
+
+def item_of(client, id):
+    [step] = (client.records.get(one["record"]) for one in call_of(client)["steps"])
+    return client.records.get({**step["record"], "key": step_key(step["downstream_key"], id)})
+
+
+def source(letters):
+    for letter in letters:
+        if letter == "|":
+            raise Later(3600)
+        yield letter
+
+
+def steer(client, line):
+    time.sleep(line.get("sleep_ms", 0) / 1000)
+    if "resolve" in line:
+        record, is_declined = item_of(client, line["resolve"][0]), line["resolve"][1] == "declined"
+        assert record["step_of"]["operation"] == "mailing"
+        refusal = {"verdict": "completed", "outcome": outcome_of_refusal(Declined("bounced"))}
+        verdict = refusal if is_declined else {"verdict": "no_effect"}
+        client.records.resolve(record["record"], version=record["version"], evidence="the log", **verdict)
+    if "continue" in line:
+        client.records.call("/v1/continue", {"record": call_of(client)["record"], "reason": "one is enough"})
+    if "wake" in line:
+        client.records.call("/v1/wake", {"record": call_of(client)["record"]})
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario["name"])
 def test_a_shared_scenario(form, client, scenario):
     client.records.set_policy({"effect_ms_max": 1})
-    send, items, attempts = Provider(client, scenario.get("faults", {})), scenario["items"], []
+    send, now, attempts = Provider(client, scenario.get("faults", {})), {"limit": 1, "side_by_side": 1, **scenario}, []
 
     @form.durable("mailing")
     async def call(steps):
-        attempts.append(items)
-        return list(await resolved(steps.each("mail", send, items, id=str, within=scenario.get("within_s"))))
+        attempts.append(1)
+        options = {"id": str.lower, "within": now.get("within_s"), "limit": now["limit"]}
+        return list(await resolved(steps.each("mail", send, source(now["items"]), **options)))
 
     for line in scenario["script"]:
-        items, send.ran, attempts[:] = line.get("items", items), "", []
-        if "resolve" in line:
-            record, is_declined = held(client)[line["resolve"][0]], line["resolve"][1] == "declined"
-            assert record["step_of"]["operation"] == "mailing"
-            refusal = {"verdict": "completed", "outcome": outcome_of_refusal(Declined("bounced"))}
-            verdict = refusal if is_declined else {"verdict": "no_effect"}
-            client.records.resolve(record["record"], version=record["version"], evidence="the log", **verdict)
+        now.update(line)
+        send.ran, send.limit, send.side_by_side, attempts[:] = [], now["limit"], now["side_by_side"], []
+        steer(client, line)
         if "call" in line:
             with contextlib.suppress(Pending):
                 call(**ANN)
@@ -80,24 +146,158 @@ def test_a_shared_scenario(form, client, scenario):
         )
         if "counts" in line:
             assert call.result(**ANN) == line["counts"]
+        if "progress" in line:
+            assert fails(Pending, call.result).counts == {"mail": Counts(*line["progress"])}
         assert "".join(sorted(held(client))) == line.get("held", "")
         if line.get("is_due") is False:
             count = len(attempts)
             form.finish_due()
             assert len(attempts) == count
-        assert (send.ran, send.mistakes) == (line["ran"], [])
+        assert ("".join(sorted(send.ran) if send.limit > 1 else send.ran), send.mistakes) == (line["ran"], [])
     assert len(set(send.keys.values())) == len(send.keys)
 
 
-def test_an_id_is_known_beyond_its_batch(form):
-    items, sent = [*range(300), 7], []
+def reused_rows():
+    row = {}
+    for number in range(10):
+        row["id"] = number
+        yield row
 
-    @form.durable("mailing")
-    async def call(steps):
-        counts = await resolved(steps.each("mail", lambda item, key: sent.append(item), items, id=str))
-        return counts == Counts(done=300, declined=0)
 
-    assert (call(**ANN), sent) == (True, items[:-1])
+def rows_that_share_a_buffer():
+    buffer = []
+    for number in range(10):
+        buffer[:] = [number]
+        yield number, buffer
+
+
+LAZY_SOURCES = [
+    (reused_rows, lambda row: row["id"], lambda row: [row["id"]]),
+    (rows_that_share_a_buffer, lambda row: row[0], lambda row: list(row[1])),
+    (lambda: itertools.groupby(range(10)), lambda group: group[0], lambda group: list(group[1])),
+]
+
+
+@pytest.mark.parametrize(("items", "id", "content"), LAZY_SOURCES)
+@pytest.mark.parametrize("limit", [1, 16])
+def test_an_item_that_the_next_read_changes_gets_its_own_values_or_is_refused(form, items, id, content, limit):
+    sent = []
+    call = form.durable("mailing")(
+        lambda steps: steps.each("mail", lambda row, key: sent.append(content(row)), items(), id=id, limit=limit)
+    )
+    if limit == 1:
+        call(**ANN)
+        assert sent == [[number] for number in range(10)]
+    else:
+        assert ("use limit=1" in str(fails(Pending, call)), sent) == (True, [])
+
+
+@pytest.mark.parametrize(("items", "id", "content"), LAZY_SOURCES)
+def test_an_import_refuses_such_rows_unless_it_takes_one_at_a_time(client, items, id, content):
+    sent, options = [], {"key": id, "request": id}
+    if items is rows_that_share_a_buffer:
+        del options["request"]
+    with pytest.raises(ConfigurationError, match="batch_size=1"):
+        import_rows(client, "rows", items(), lambda row, key: sent.append(content(row)), **options)
+    assert sent == []
+    import_rows(client, "rows", items(), lambda row, key: sent.append(content(row)), batch_size=1, **options)
+    assert sent == [[number] for number in range(10)]
+
+
+@dataclasses.dataclass
+class Payout:
+    id: int
+    lines: object
+
+
+class Opaque:
+    __slots__ = ("_value",)
+
+    def __init__(self, value):
+        self._value = value
+
+
+@given(JSON, JSON, st.sampled_from([lambda value: value, Opaque, lambda value: Payout(1, {"all": [value]})]))
+def test_items_are_told_apart_by_their_values(one, other, wrap):
+    assert digest(wrap(one)) == digest(wrap(copy.deepcopy(one)))
+    assert one == other or digest(wrap(one)) != digest(wrap(other))
+
+
+def test_a_resumed_pass_claims_no_finished_item(client, monkeypatch):
+    sent, claimed, claim = [], [], ItemWrites.claim
+
+    def numbers():
+        yield from range(4200)
+        if not claimed:
+            raise Later(3600)
+        yield 4200
+
+    call = client.durable("mailing")(
+        lambda steps: steps.each("mail", lambda item, key: sent.append(item), numbers(), id=str, limit=128).done
+    )
+    assert fails(Pending, call).state == "waiting"
+    claimed.append("resumed")
+    monkeypatch.setattr(ItemWrites, "claim", lambda self, claims: (claimed.extend(claims), claim(self, claims))[1])
+    assert (call(**ANN), sorted(sent), len(claimed)) == (4201, list(range(4201)), 2)
+
+
+def test_a_result_is_reported_while_the_source_is_slow(form, client):
+    def numbers():
+        yield 1
+        until("it is recorded", lambda: item_of(client, 1)["state"] == "completed")
+
+    call = form.durable("mailing")(lambda steps: steps.each("mail", lambda item, key: None, numbers(), id=str))
+    call(**ANN)
+
+
+def test_the_leases_of_running_items_are_renewed(client, monkeypatch):
+    monkeypatch.setattr(item_pass, "LEASE_MS", 1000)
+
+    def send(item, key):
+        first = item_of(client, item)["lease_deadline"]
+        until("it is renewed", lambda: item_of(client, item)["lease_deadline"] != first)
+
+    assert client.durable("mailing")(lambda steps: steps.each("mail", send, "ab", id=str, limit=2).done)(**ANN) == 2
+
+
+def test_mailings_leave_their_slots_to_other_calls(client):
+    running, go_on = set(), threading.Event()
+
+    def send(item, key):
+        running.add(key)
+        go_on.wait(30)
+
+    mailing = client.durable("mailing")(lambda steps: steps.each("mail", send, "a", id=str).done)
+    checkout = client.durable("checkout")(lambda steps: 7)
+    for number in range(9):
+        mailing.start(key=str(number), principal="ann")
+    client.start_worker()
+    try:
+        until("all of them run", lambda: len(running) == 9)
+        checkout.start(**ANN)
+        assert checkout.result(**ANN, wait_s=10) == 7
+    finally:
+        go_on.set()
+
+
+def test_an_item_whose_inner_call_waits_is_sent_again(client):
+    is_paid = []
+
+    @client.durable("order")
+    def order(steps):
+        def look():
+            if not is_paid:
+                raise Later(3600)
+
+        steps.retry("paid", look)
+
+    def send(item, key):
+        order(key=key, principal="ann")
+
+    call = client.durable("mailing")(lambda steps: steps.each("mail", send, "abcde", id=str, within=3600).done)
+    assert (fails(Pending, call).state, held(client)) == ("waiting", {})
+    is_paid.append(True)
+    assert call(**ANN) == 5
 
 
 def test_a_call_inside_an_item_does_not_make_a_replay_diverge(client):
@@ -111,14 +311,14 @@ def test_a_call_inside_an_item_does_not_make_a_replay_diverge(client):
     call = client.durable("mailing")(lambda steps: steps.each("mail", send, "abc", id=str).done)
     fails(Pending, call)
     finish(client, "mailing")
-    assert (call.result(**ANN), mailer.ran) == (3, "abbc")
+    assert (call.result(**ANN), mailer.ran) == (3, list("abcb"))
 
 
 @pytest.mark.parametrize(
     ("send", "items", "id", "text"),
     [
-        (must_not_run, ["a", None], lambda item: item, "has the id None"),
-        (must_not_run, ["a", ""], str, "has the id ''"),
+        (must_not_run, [None], lambda item: item, "has the id None"),
+        (must_not_run, [""], str, "has the id ''"),
         (must_not_run, [1.5], lambda item: item, "expected a string"),
         (must_not_run, 5, str, "expected an iterable"),
         (must_not_run, "a", "email", "pass two functions"),
@@ -132,20 +332,21 @@ def test_wrong_arguments_are_explained_before_any_effect(form, send, items, id, 
     assert not isinstance(error, Pending) or error.held == "code"
 
 
-def test_an_async_function_reads_async_items_on_its_own_loop_and_can_be_cancelled(client):
+@pytest.mark.parametrize("limit", [1, 4])
+def test_an_async_function_reads_async_items_on_its_own_loop_and_can_be_cancelled(client, limit):
     sent = []
 
     async def main():
         loop, reached = asyncio.get_running_loop(), asyncio.Event()
 
         async def items():
-            for number in range(300):
+            for number in range(21):
                 yield number
 
         async def send(item, key):
             assert asyncio.get_running_loop() is loop
             sent.append(item)
-            if item == 260:
+            if item == 20:
                 reached.set()
                 await asyncio.Event().wait()
 
@@ -153,7 +354,7 @@ def test_an_async_function_reads_async_items_on_its_own_loop_and_can_be_cancelle
 
             @aio.durable("mailing")
             async def call(steps):
-                task = asyncio.ensure_future(steps.each("mail", send, items(), id=str))
+                task = asyncio.ensure_future(steps.each("mail", send, items(), id=str, limit=limit))
                 await reached.wait()
                 task.cancel()
                 await asyncio.wait([task])
@@ -163,11 +364,10 @@ def test_an_async_function_reads_async_items_on_its_own_loop_and_can_be_cancelle
             await asyncio.to_thread(until, "the item is held", lambda: held(client))
 
     asyncio.run(main())
-    assert (sent, list(held(client))) == (list(range(261)), ["260"])
+    assert (sorted(sent), list(held(client))) == (list(range(21)), ["20"])
 
 
-def test_memory_does_not_grow_with_the_items_that_are_done(client, events, monkeypatch):
-    monkeypatch.setattr(each, "BATCH_ROWS_MAX", 10)
+def test_a_pass_keeps_only_two_hashes_of_an_item_that_is_done(client, events):
     sizes, early, late = {}, (80, 90, 100), (380, 390, 400)
 
     def send(item, key):
@@ -183,7 +383,7 @@ def test_memory_does_not_grow_with_the_items_that_are_done(client, events, monke
     finally:
         tracemalloc.stop()
     # A sample may include the buffers of a renewal that is in flight.
-    assert min(map(sizes.get, late)) - min(map(sizes.get, early)) < 300 * 100
+    assert min(map(sizes.get, late)) - min(map(sizes.get, early)) < 300 * 200
 
 
 @pytest.mark.parametrize(("before", "count"), [(0, 257), (1, 256)])

@@ -15,7 +15,7 @@
 from pkgutil import extend_path as _extend_path
 
 from ._durable.checks import Found, NotFound
-from ._durable.each import Counts
+from ._values.counts import Counts
 from ._durable.steps import AsyncSteps, Steps
 from ._http.contract.failures import grpc_status, http_answer
 from ._http.key_status import KeyStatus

@@ -303,7 +303,7 @@ class Declined(SemelError):
 class Later(SemelError):
     """Ends an attempt of a durable function without a failure. The step runs again after `delay`, or at `Client.wake`.
 
-    Raise it in a `retry` step, a `resend` step or a check. In a `once` step it means "sent, outcome unknown", and needs
+    Raise it in a `retry` step, a `resend` step or a check, or pause `steps.each` by raising it from its items. In a `once` step it means "sent, outcome unknown", and needs
     a check. `delay` is a timedelta or seconds, up to 28 days. The caller gets `data`, a JSON value of up to 16 KiB, as
     that of `Pending`, and `http_answer` shows it."""
 
@@ -370,6 +370,8 @@ class Pending(SemelError):
         #: Why the call needs a person, if the store has said so: `step`, `diverged`, `stopped` or `overdue`, for example.
         self.held = held
         self.state = "held" if held else None
+        #: From a function's `result`: the `Counts` of each `steps.each` that has begun, by the step's name.
+        self.counts: dict[str, Any] = {}
         self.retry_after_ms = retry_after_ms or rules.DEFAULT_RETRY_AFTER_MS
         usual = "a worker goes on if the store has the call, and only a retry with the same key makes sure"
         advice = f"it is held ({held}), see `semel get`" if held else "a worker goes on" if accepted else usual

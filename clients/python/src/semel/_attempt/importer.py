@@ -17,14 +17,15 @@ from .._stored.kept import identify
 from .._stored.message_keys import message_key
 from .._stored.results import result_of
 from .._transport.bridge import run_blocking
-from .._transport.retry import Backoff
 from .._transport.telemetry import continuing
 from .._values.former import former_identities, located, with_former_request
+from .._values.item_values import is_lazy
 from .._values.recovery import check_recovery, check_time_function, creation_time, resend_seconds
 from ..errors import ConfigurationError, Indeterminate, OwnershipLost, Refused, SemelError, Unrecorded, refused
 from ..fingerprint import Fingerprint, FingerprintError
 from ..outcome import Outcome
 from ..records import Answer, given, prints, record_id, statement
+from . import batches
 from .driver import Clock
 from .proof import Granted, proof_of
 from .protocol import PAUSE_MS_MIN, Lease
@@ -92,8 +93,8 @@ class Item:
     fence: str
     downstream_key: str
     report: tuple[str, dict[str, Any]]
-    #: For the item of a step: its id, as people see it.
-    label = ""
+    #: What `key` gave for the row when it was read.
+    key: object
 
     def __init__(self, number: int, row: Any) -> None:
         self.number, self.row = number, row
@@ -129,24 +130,7 @@ class Item:
 
 
 def send_batch(client: ClaimSession, commands: list[Answer], limit_s: float) -> list[Answer]:
-    """A batch call. Items that fail with a retryable error are sent again, unchanged, for up to `limit_s`."""
-    give_up, backoff = time.monotonic() + limit_s, Backoff()
-
-    def call(items: list[Answer]) -> list[Answer]:
-        return list(client.records.call("/v1/batch", {"items": items}, owner=True, give_up=give_up)["items"])
-
-    answers = call(commands)
-    while again := [at for at, answer in enumerate(answers) if answer.get("refused", {}).get("retryable")]:
-        pause = backoff.pause_s(answers[again[0]]["refused"].get("retry_after_ms"))
-        if time.monotonic() + pause >= give_up:
-            break
-        time.sleep(pause)
-        try:
-            for at, answer in zip(again, call([commands[at] for at in again]), strict=False):
-                answers[at] = answer
-        except SemelError:
-            break  # The items that succeeded still need their report.
-    return answers
+    return run_blocking(batches.send_batch(client.records, commands, limit_s))
 
 
 class Batch:
@@ -316,6 +300,7 @@ class Importer:
         check_time_function(self.created_at)
         report, items = ImportReport(), itertools.starmap(self._item, enumerate(rows, 1))
         while chunk := list(self._next_batch(items)):
+            self._check_intact(chunk[:-1])
             self._finish(chunk, apply, settle)
             for item in chunk:
                 if item.status == "imported":
@@ -339,8 +324,20 @@ class Importer:
             if kept_bytes >= BATCH_KEPT_BYTES_MAX:
                 return
 
+    def _check_intact(self, items: list[Item]) -> None:
+        """Refuses rows that a later read has changed, because each would run with the values of the last."""
+        for at, item in enumerate(item for item in items if item.status != "invalid"):
+            again = self._item(item.number, item.row) if at == 0 else None
+            has_changed = again and (again.status == "invalid" or again.fingerprints != item.fingerprints)
+            if has_changed or is_lazy(item.row) or self.key(item.row) != item.key:
+                raise ConfigurationError(
+                    f"reading the next row changes row {item.number}, as a reused object or a group of groupby does; "
+                    "yield a copy of each row, or pass batch_size=1"
+                )
+
     def _item(self, number: int, row: Any) -> Item:
-        item, key = Item(number, row), self.key(row)
+        item = Item(number, row)
+        item.key = key = self.key(row)
         item.created_at = creation_time(self.created_at(row)) if self.created_at else None
         try:
             # `str` gives the member of a string enum the key that it has had since release 0.2.0.

@@ -47,8 +47,8 @@ class Withdrawal(Report):
             return record if is_own and record.get("state") in ("in_progress", "indeterminate") else None
         if not is_recent:
             raise NoRecordYet
-        # Neither a step nor a worker's claim can be staged.
-        if self.body.get("step_of") or self.body.get("resumes"):
+        # Neither a step, an item nor a worker's claim can be staged.
+        if self.body.get("step_of") or self.body.get("item_of") or self.body.get("resumes"):
             return None
         repeat = {**self.body, "staged": True, "lease_ms": REPEAT_LEASE_MS}
         answer = await resolved(call("/v1/claim", repeat))

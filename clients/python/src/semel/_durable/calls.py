@@ -11,6 +11,7 @@ from .._attempt.claiming import event_result, send_claim
 from .._http.contract.failures import note_result_error
 from .._transport.bridge import resolved
 from .._transport.telemetry import code_of
+from .._values.counts import Counts
 from ..errors import Pending, Refused
 from ..records import Answer
 from .host import Host
@@ -90,6 +91,7 @@ def pending(reason: str | None, answer: Answer, is_accepted: bool = False) -> Pe
     is_accepted = is_accepted or bool(answer.get("accepted") or held or waiting)
     error = Pending(reason or _STATES.get(state, "it is open"), held, due_ms, accepted=is_accepted)
     error.state = state if state in _STATES else None
+    error.counts = {one["step"]: Counts(one["done"], one["declined"]) for one in answer.get("step_items", ())}
     if waiting:
         error.waits_until, error.data = waiting["until"], json.loads(waiting.get("data") or "null")
     return error

@@ -1,12 +1,13 @@
-"""`steps.map`: calls a function for each item, a few at a time, and waits for all of them."""
+"""Runs items a few at a time, in threads or in tasks: all those of `steps.map`, and each one of `steps.each`."""
 
 from __future__ import annotations
 
 import asyncio
 import contextvars
+import queue
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import AbstractContextManager
 from typing import Any
 
@@ -16,6 +17,55 @@ from ..errors import ConfigurationError, Declined
 
 #: The batches whose items the running code belongs to.
 batches: contextvars.ContextVar[tuple[Batch, ...]] = contextvars.ContextVar("semel.batches", default=())
+
+
+def _start_thread(work: Callable[[], None]) -> threading.Thread:
+    """The thread has the context variables of its starter, and database connections of its own."""
+
+    def run() -> None:
+        is_own_thread.set(True)
+        try:
+            work()
+        finally:
+            if connections := django_connections():
+                connections.close_all()
+
+    thread = threading.Thread(target=contextvars.copy_context().run, args=[run], name="semel-step", daemon=True)
+    thread.start()
+    return thread
+
+
+class Pool:
+    """Runs jobs in tasks, or in up to `size` threads. Whoever starts them counts them, and they raise nothing."""
+
+    def __init__(self, is_async: bool, size: int) -> None:
+        self._is_async, self._size = is_async, size
+        self._jobs: queue.SimpleQueue[Callable[[], Coroutine[Any, Any, None]] | None] = queue.SimpleQueue()
+        self._threads = 0
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def start(self, job: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        if self._is_async:
+            # A task that is cancelled before its first turn would never run the job's `finally`.
+            self._tasks.add(task := asyncio.create_task(job(), eager_start=True))
+            task.add_done_callback(self._tasks.discard)
+            return
+        if self._threads < self._size:
+            _start_thread(self._work)
+            self._threads += 1
+        self._jobs.put(job)
+
+    def close(self) -> None:
+        """Cancels the tasks. Each thread ends after its job."""
+        for task in self._tasks:
+            task.cancel()
+        for _ in range(self._threads):
+            self._jobs.put(None)
+
+    def _work(self) -> None:
+        for job in iter(self._jobs.get, None):
+            run_blocking(job())
+            return_to_pool()
 
 
 class Batch:
@@ -40,26 +90,16 @@ class Batch:
 
     def in_threads(self, context: Callable[[], AbstractContextManager[object]]) -> list[Any]:
         def work() -> None:
-            is_own_thread.set(True)
             try:
                 with context():
                     run_blocking(self._work())
             except BaseException as error:
                 self._errors[-1] = error
-            finally:
-                if connections := django_connections():
-                    connections.close_all()
 
         if open_connections():
             raise ConfigurationError("the threads of steps.map can't join a transaction; call it outside atomic()")
         return_to_pool()
-        threads = [
-            threading.Thread(target=contextvars.copy_context().run, args=[work], name="semel-step", daemon=True)
-            for _ in range(self._width)
-        ]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
+        for thread in [_start_thread(work) for _ in range(self._width)]:
             thread.join()
         return self._outcome()
 

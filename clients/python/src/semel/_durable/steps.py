@@ -12,10 +12,11 @@ from .._attempt.protocol import STEPS_MAX
 from .._introspection.private import has_unseen_error
 from .._stored.step_keys import StepId
 from .._transport.bridge import run_blocking
+from .._values.counts import Counts
 from ..errors import ConfigurationError, Declined
 from ..fingerprint import Fingerprint
 from .attempt import POLL_S, TURNS, Attempt
-from .each import Counts, Each
+from .each import Each
 from .side_by_side import Batch
 
 T = TypeVar("T")
@@ -173,14 +174,17 @@ class Steps(_Bulk):
         *,
         id: Callable[[Item], StepId],
         within: float | timedelta | None = None,
+        limit: int = 1,
     ) -> Counts:
-        """One step that calls `function(item, key)` for any number of items, one after the other, and counts them.
+        """One step that calls `function(item, key)` for any number of items, and counts them.
 
-        Each attempt reads `items` anew, and skips those whose `id(item)` has an outcome. An item that raises `Declined`
-        is counted, and `NoEffect` ends the attempt. After any other error the item is held, and the others go on.
-        With `within`, it is sent again instead, as in `resend`. The step ends when every item has an outcome.
+        Each attempt reads `items` anew, and skips those whose `id(item)` has an outcome. An item is like a `once` step,
+        or with `within` like a `resend` step, but the others go on if it fails. The step ends when every item has an
+        outcome. If `items` raises `Later`, the step pauses.
+
+        Up to `limit` items run at once, each in a thread. With the default of 1, an item ends before the next is read.
         """
-        counts: Counts = run_blocking(self._each(name, function, items, id, within))
+        counts: Counts = run_blocking(self._each(name, function, items, id, within, limit))
         return counts
 
 
@@ -247,9 +251,10 @@ class AsyncSteps(_Bulk):
         *,
         id: Callable[[Item], StepId],
         within: float | timedelta | None = None,
+        limit: int = 1,
     ) -> Counts:
-        """See `Steps.each`."""
-        counts: Counts = await self._each(name, function, items, id, within)
+        """See `Steps.each`. It uses tasks in place of threads."""
+        counts: Counts = await self._each(name, function, items, id, within, limit)
         return counts
 
 

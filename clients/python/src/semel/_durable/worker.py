@@ -24,7 +24,7 @@ from ..records import Answer, given
 from . import calls, names, process
 from .function import Function
 from .host import Host
-from .slots import SLOTS, Call, Slots
+from .slots import SLOTS, Call, Slots, step_aside
 
 log = logging.getLogger("semel")
 
@@ -257,7 +257,7 @@ class Worker:
             await self._rest(running, may_take, time.monotonic() + SHARE_PAUSE_S)
             if not is_wanted():
                 return None
-        query = self._query(operations, SLOTS - len(self._slots.running))
+        query = self._query(operations, self._slots.free(time.monotonic()))
         return await calls.wait_for_due(self._host, query, is_wanted, POLL_S if lacks_room else WATCH_S)
 
     async def _take(self, due: Answer, may_take: Callable[[], bool], on_finished: Callable[[], None]) -> Taken:
@@ -269,6 +269,7 @@ class Worker:
         }
 
         async def finish(call: Call, job: Job) -> None:
+            step_aside.set(lambda: slots.step_aside(call, time.monotonic()))
             try:
                 await job
                 on_finished()

@@ -127,8 +127,9 @@ class _Handler(BaseHTTPRequestHandler):
                 if request["fence"] in scene.crashed:
                     return self._answer(409, json.dumps(_CRASHED).encode())
         reports = [command for verb, command in commands if verb in _REPORTS]
-        # An import begins its next row in the same call.
-        if reports and all(verb in (*_REPORTS, "begin") for verb, _ in commands) and scene.loses(reports):
+        # An import begins its next row in the same call, and a step claims its next item.
+        is_report = all(verb in (*_REPORTS, "begin") or "item_of" in command for verb, command in commands)
+        if reports and is_report and scene.loses(reports):
             for command in reports:
                 owner = {"record": command["record"], "fence": command["fence"]}
                 self._forward("suspend", {**owner, "reason": "lease_lapsed", "in_flight": True})

@@ -1,0 +1,44 @@
+"""Tells whether two rows of an application's list are the same, and whether a row outlasts the reading of the next."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Iterator, Mapping, Sequence, Set
+from itertools import islice
+from typing import Any
+
+#: How many of a row's values are compared, the outermost first. An ORM entity may reach its whole database.
+VALUES_MAX = 256
+
+_SCALARS = (str, int, float, bytes, type(None))
+#: Where Django and SQLAlchemy keep what they know about an entity, and not its values.
+_ORM_STATE = ("_state", "_prefetched_objects_cache", "_sa_instance_state")
+
+
+def digest(row: object) -> int:
+    """A hash of a row's values, which is valid in this process only. It runs no query."""
+    values: list[Any] = [row]
+    for at, value in enumerate(values):  # The list grows on the way.
+        if isinstance(value, _SCALARS):
+            continue
+        values[at], room = None, VALUES_MAX - len(values)
+        if isinstance(value, Mapping):
+            names = sorted((name for name in islice(value, room) if name not in _ORM_STATE), key=repr)
+            values[at] = names
+            values += [value[name] for name in names]
+        elif isinstance(value, Set):
+            values[at] = sorted(map(repr, islice(value, room)))
+        elif isinstance(value, Sequence):
+            values[at] = len(value)
+            values += islice(value, room)
+        elif (state := object.__getstate__(value)) is None:
+            values[at] = value
+        elif room:
+            values.append(state)
+    return hash(repr(values))
+
+
+def is_lazy(row: object) -> bool:
+    """Whether a row can be read only once, and only until the next is, like a group of `itertools.groupby`."""
+    parts = row.values() if isinstance(row, dict) else row if isinstance(row, (tuple, list)) else (row,)
+    return any(isinstance(part, Iterator) and not isinstance(part, io.IOBase) for part in parts)
