@@ -34,8 +34,8 @@ def send(address: str, key: str) -> None:
 @client.durable("mailing")
 def mailing(steps: semel.Steps, path: str) -> dict[str, int]:
     with Path(path).open(encoding="utf-8") as lines:
-        addresses = filter(None, map(str.strip, lines))
-        counts = steps.each("mail", send, addresses, id=str.lower)
+        addresses = (line.strip().lower() for line in lines if line.strip())
+        counts = steps.each("mail", send, addresses, id=str)
     return {"sent": counts.done, "declined": counts.declined}
 
 
