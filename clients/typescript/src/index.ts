@@ -6,7 +6,6 @@ export type { Durable, DurableCall, DurableFunction } from './durable/function.j
 export type {
   CheckOptions,
   CheckVerdict,
-  Counts,
   EachOptions,
   OnceOptions,
   ResendOptions,
@@ -37,6 +36,7 @@ export {
   ClusterChangedError,
   ConfigurationError,
   ConflictError,
+  type Counts,
   DeclinedError,
   ExpiredError,
   IndeterminateError,

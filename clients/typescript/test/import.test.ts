@@ -5,6 +5,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { type ImportItem, InProgressError, importRows, NoEffectError, UnrecordedError } from 'semel';
 import { gate, intercept, mustNotRun, RESEND, SHORT_LEASE_MS, timeOut } from './faults.js';
 import { startKit } from './server.js';
+import { CHANGING_SOURCES, GROUPS, type Group } from './sources.js';
 
 const kit = await startKit();
 const semel = kit.connect();
@@ -60,6 +61,55 @@ describe('importRows', () => {
     });
     assert.equal((await importRows(kit.connect({ fetch }), job(3), () => {})).imported, 3);
     assert.equal(calls, 6);
+  });
+});
+
+describe('importRows with rows that a later read changes', () => {
+  const key = ({ id }: { id: number }) => id;
+
+  for (const [name, rows] of Object.entries(CHANGING_SOURCES)) {
+    it(`refuses ${name}, unless it takes one row at a time`, async () => {
+      const sent: number[][] = [];
+      const send = ([item]: ImportItem<Group>[]) => sleep(0).then(() => sent.push([...(item?.row.numbers ?? [])]));
+      // An iterator has no fingerprint.
+      const params = { operation: randomUUID(), key, ignore: name === 'lazy groups' ? ['/numbers'] : [] };
+      await assert.rejects(importRows(semel, { ...params, rows: rows() }, send), {
+        code: 'configuration',
+        message: /changes row 0.*Yield a copy of each row, or pass batchSize: 1/,
+      });
+      assert.equal(sent.length, 0);
+      for (const concurrency of [1, 4]) {
+        await importRows(semel, { ...params, operation: randomUUID(), rows: rows(), batchSize: 1, concurrency }, send);
+        assert.deepEqual(sent.splice(0), GROUPS);
+      }
+    });
+  }
+
+  for (const concurrency of [1, 4]) {
+    it(`refuses a source that reuses an object only later, with the concurrency ${concurrency}`, async () => {
+      function* rows() {
+        for (let id = 0; id < 2; id++) yield { id };
+        for (const row = { id: 2 }; row.id < 20; row.id++) yield row;
+      }
+      const sent: number[] = [];
+      const params = { operation: randomUUID(), rows: rows(), key, batchSize: 1, concurrency };
+      await assert.rejects(
+        importRows(semel, params, (items) => sent.push(...items.map(({ row }) => row.id))),
+        /changes row \d.*Yield a copy of each row\.$/,
+      );
+      assert.equal(new Set(sent).size, sent.length);
+    });
+  }
+
+  it('still reads ahead in a stream of separate rows, which its handler changes', async () => {
+    let [read, ahead] = [0, 0];
+    function* rows() {
+      while (read < 20) yield { id: read++, isSent: false };
+    }
+    await importRows(semel, { operation: randomUUID(), rows: rows(), key, batchSize: 1 }, (items) => {
+      for (const { row } of items) [row.isSent, ahead] = [true, Math.max(ahead, read - 1 - row.id)];
+    });
+    assert.ok(ahead > 0);
   });
 });
 

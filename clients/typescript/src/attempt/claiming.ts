@@ -43,7 +43,7 @@ export async function sendClaim(
 }
 
 /** Queues the release of a claim's grant, which it has to look up. */
-function withdraw(transport: Transport, command: ClaimCommand, trace: Call['trace']): void {
+export function withdraw(transport: Transport, command: ClaimCommand, trace: Call['trace']): void {
   const failedAt = performance.now();
   async function send(call: Call): Promise<void> {
     const traced = { ...call, trace };
@@ -85,8 +85,8 @@ async function findGrant(
     // Attempt 0 was never granted: it records a claim that a restore left in doubt.
     return isOpen && found.attempt_id === command.attempt_id && found.attempt > 0 ? found : undefined;
   }
-  // A step cannot be staged, and a worker creates no record.
-  if (!isRecent || command.step_of || command.resumes) return undefined;
+  // Neither a step nor an item can be staged, and a worker creates no record.
+  if (!isRecent || command.step_of || command.item_of || command.resumes) return undefined;
   const repeat = { ...command, staged: true, lease_ms: REPEAT_LEASE_MS, ttl_ms: IN_FLIGHT_MS };
   const answer = await transport.call<ClaimAnswer>('claim', repeat, call);
   return answer.answer === 'new' && !answer.nested ? answer : undefined;

@@ -112,7 +112,7 @@ export interface Terms {
 }
 
 /** A lease as its owner counts it. No effect starts in its last twentieth. */
-class Lease {
+export class Lease {
   leaseMs = 0;
   lastStartAt = -NEVER;
   renewAt = NEVER;

@@ -1,9 +1,7 @@
-// Claims, extends and reports many keys in one request, for an import and for the items of a step.
-import type { Report } from '../transport/reports.js';
+// Extends and reports many keys in one request, for an import and for the items of a step.
+import { isTemporary, type Report } from '../transport/reports.js';
 import type { Call, Transport } from '../transport/transport.js';
 import { SemelError } from '../values/errors.js';
-import type { ClaimAnswer, ClaimCommand } from '../values/wire.js';
-import { recordsOf } from './claiming.js';
 import { type Held, needsProof, sendComplete } from './requests.js';
 
 /** The answer to `begin` or `renew`. */
@@ -15,12 +13,6 @@ export interface RowReport {
   params: object;
 }
 
-/** Sends the queued reports of these records first, which the claims must not overtake. */
-export async function claimRows(transport: Transport, claims: ClaimCommand[], signal?: AbortSignal) {
-  await transport.reports.beforeClaim(claims.flatMap(recordsOf), { signal });
-  return transport.batch<ClaimAnswer>('claim', claims);
-}
-
 export function extendRows(
   transport: Transport,
   method: 'begin' | 'renew',
@@ -30,16 +22,9 @@ export function extendRows(
   return transport.batch<{ lease_ms: number }>(method, rows.map(extension), { ...call, owner: true });
 }
 
-function extension({ record, grant }: Held): object {
+/** The command to begin or renew a row. */
+export function extension({ record, grant }: Held): object {
   return { record, fence: grant.fence, lease_ms: grant.lease_ms };
-}
-
-export function shortestMs(answers: Extended[]): number {
-  const leases = answers.map((answer) => {
-    if (answer instanceof SemelError) throw answer;
-    return answer.lease_ms;
-  });
-  return Math.min(...leases);
 }
 
 /** Returns the error of a report that is left to the background queue, or refused. */
@@ -51,34 +36,38 @@ export function sendOrQueue({ reports }: Transport, report: Report, timeoutMs: n
 }
 
 /**
- * Reports on rows, and then begins the `next` one. Reports that fail go to the background queue. Returns the first error
- * of a completion, and the answer to `begin`.
+ * Reports on rows, and sends the `next` commands behind that. Reports that fail go to the background queue. Returns the
+ * error of the first one that matters, and the answers to `next`. After a refused release or suspend, the lease ends instead.
  */
-export async function reportRows(transport: Transport, reports: RowReport[], next?: Held) {
-  const methods: string[] = reports.map(({ method }) => method);
-  const commands: object[] = reports.map(({ row, params }) => ({
-    record: row.record,
-    fence: row.grant.fence,
-    ...params,
-  }));
-  if (next) {
-    methods.push('begin');
-    commands.push(extension(next));
-  }
-  const timeoutMs = methods.includes('complete') ? transport.reportTimeoutMs : transport.timeoutMs;
-  const answers = await transport.batch(methods, commands, { owner: true, timeoutMs }).catch((error: unknown) => {
-    if (error instanceof SemelError) return commands.map(() => error);
-    throw error;
-  });
+export async function reportRows(
+  transport: Transport,
+  reports: RowReport[],
+  next: { method: 'begin' | 'claim'; commands: object[] },
+  { timeoutMs, trace }: Call & { timeoutMs: number },
+): Promise<{ error: unknown; answers: unknown[] }> {
+  const methods = [...reports.map(({ method }) => method), ...next.commands.map(() => next.method)];
+  const commands = [
+    ...reports.map(({ row, params }) => ({ record: row.record, fence: row.grant.fence, ...params })),
+    ...next.commands,
+  ];
+  const answers = await transport
+    .batch(methods, commands, { owner: true, timeoutMs, trace })
+    .catch((error: unknown) => {
+      if (error instanceof SemelError) return commands.map(() => error);
+      throw error;
+    });
   const errors = reports.map(async ({ row, method }, position): Promise<unknown> => {
     const [answer, command] = [answers[position], commands[position] as object];
     if (!(answer instanceof SemelError)) return undefined;
     const send = (call: Call): Promise<unknown> =>
-      method === 'complete' ? sendComplete(transport, command, row, call) : transport.call(method, command, call);
+      method === 'complete'
+        ? sendComplete(transport, command, row, { ...call, trace })
+        : transport.call(method, command, { ...call, trace });
     const report = { record: row.record, fence: row.grant.fence, method, status: method, send };
     if (method === 'complete' && needsProof(answer, row.grant)) return sendOrQueue(transport, report, timeoutMs);
     transport.reports.failed(report, answer);
-    return method === 'complete' ? answer : undefined;
+    return method === 'complete' || isTemporary(answer) ? answer : undefined;
   });
-  return { error: (await Promise.all(errors)).find((error) => error !== undefined), begun: answers[reports.length] };
+  const error = (await Promise.all(errors)).find((one) => one !== undefined);
+  return { error, answers: answers.slice(reports.length) };
 }

@@ -57,13 +57,19 @@ const INTERRUPTED: Partial<Record<Cause, string>> = {
 
 const RESULTS: Partial<Record<Ending, string>> = { later: 'waiting', paused: 'no_effect' };
 
-export interface Granted {
+/** What an attempt gets from the worker that runs it, or that runs the call around it. */
+export interface WorkerHooks {
+  /** Makes it hand over. */
+  stop?: AbortSignal;
+  /** Tells the worker that a step with items has begun. */
+  stepAside?: () => void;
+}
+
+export interface Granted extends WorkerHooks {
   claim: ClaimCommand;
   grant: Grant & { record?: RecordId };
   /** From before the claim was sent. */
   clock: Clock;
-  /** For a worker's attempt: makes it hand over. */
-  stop?: AbortSignal;
 }
 
 export class Attempt extends Driver {
@@ -71,6 +77,8 @@ export class Attempt extends Driver {
   readonly earlierLinks: readonly string[];
   readonly writes: Writes;
   readonly handOverOn: AbortSignal | undefined;
+  /** Set if a worker runs this call, or one around it. */
+  readonly stepAside: WorkerHooks['stepAside'];
   /** What JSON has done to the results of its steps, which may explain an error in the code that uses them. */
   readonly changes = new Set<string>();
   /** The errors of steps whose promises nothing had awaited when they were rejected. */
@@ -84,7 +92,7 @@ export class Attempt extends Driver {
 
   constructor(
     readonly host: Host,
-    { claim, grant, clock, stop }: Granted,
+    { claim, grant, clock, stop, stepAside }: Granted,
   ) {
     const order = grant.order ?? [];
     const links = [...order, ...(grant.earlier_steps ?? [])].filter(({ operation }) => operation === LINK).map(stepId);
@@ -110,6 +118,7 @@ export class Attempt extends Driver {
     this.#lanes.set(CALL, this.call);
     this.#owner = { record: this.call.record, fence: grant.fence, unattended: true };
     this.handOverOn = stop;
+    this.stepAside = stepAside;
     const trace: TraceContext | undefined = claim.resumes ? { traceparent: grant.traceparent } : undefined;
     this.writes = new Writes(host, this.#lanes, results, trace);
   }

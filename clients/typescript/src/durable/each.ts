@@ -1,16 +1,10 @@
-// `steps.each`: one attempt's way through the items of a step. The store counts them. See conformance/durable.md.
+// `steps.each`: one attempt's way through the items of a step. The rules are in conformance/durable.md.
 import { randomUUID } from 'node:crypto';
-import { NOT_STARTED } from '../attempt/claiming.js';
-import { Clock } from '../attempt/driver.js';
-import { PlainAttempt } from '../attempt/plain.js';
-import { CALL, type Ending } from '../attempt/protocol.js';
-import { failureReason, failureReport, type Held } from '../attempt/requests.js';
-import { claimRows, extendRows, type RowReport, reportRows, shortestMs } from '../attempt/rows.js';
-import { type StepId, stepKey } from '../stored/step-keys.js';
+import type { Ending } from '../attempt/protocol.js';
+import { failureReason, failureReport } from '../attempt/requests.js';
+import type { RowReport } from '../attempt/rows.js';
 import { claimError } from '../transport/answers.js';
-import { isDisowned } from '../transport/key-status.js';
 import { sleep } from '../transport/retry.js';
-import type { Call } from '../transport/transport.js';
 import {
   ConfigurationError,
   DeclinedError,
@@ -19,183 +13,314 @@ import {
   LaterError,
   LeaseLostError,
   NeedsPersonError,
+  NoEffectError,
+  PendingError,
   provesNoEffect,
   SemelError,
-  UnrecordedError,
+  WAIT_MS_MAX,
 } from '../values/errors.js';
 import { idLabel } from '../values/labels.js';
-import { BATCH_ITEMS_MAX, toNote } from '../values/limits.js';
+import { toNote } from '../values/limits.js';
 import { fromValue, Outcome } from '../values/outcome.js';
-import type { ClaimAnswer, ClaimCommand } from '../values/wire.js';
+import { isLazy } from '../values/rows.js';
+import type { ClaimAnswer, ClaimCommand, ItemCounts } from '../values/wire.js';
 import { runAsStep } from './ambient.js';
 import type { Attempt } from './attempt.js';
-import type { Lane } from './lane.js';
-import type { EachOptions } from './steps.js';
+import { type Items, type Row, Source } from './item-source.js';
+import { CARRY_MS, ItemWrites, type Owned } from './item-writes.js';
+import { INNER_WAIT_MS, type Lane } from './lane.js';
 
-/** The longest `Retry-After` that is slept through, because a further attempt reads all items again. */
-const SLEEP_MS_MAX = 5000;
-/** How long the step waits for items that another attempt still has, and for held ones. A verdict wakes it. */
-const BUSY_WAIT_MS = 1000;
-const HELD_WAIT_MS = 3_600_000;
+/** The most items that run side by side. The store has the same limit. */
+export const LIMIT_MAX = 128;
+/** The longest `Retry-After` that is waited out, by a worker and by a caller. A longer one ends the attempt. */
+const WORKER_PAUSE_MS_MAX = 300_000;
+const CALLER_PAUSE_MS_MAX = 5000;
+/** How often a pause looks whether the attempt goes on. */
+const POLL_MS = 100;
+/** The shortest wait of the step. */
+const WAIT_MS_MIN = 1000;
+/** The lease of an item that is held after a failure. The store chooses that of one which is sent again. */
+const LEASE_MS = 10_000;
 
-export interface Each<Item> extends EachOptions<Item> {
-  items: Iterable<Item> | AsyncIterable<Item>;
+export interface Each<Item> extends Items<Item> {
   work: (item: Item, key: string) => unknown;
+  withinSeconds: number | undefined;
+  limit: number;
 }
 
-type Entry<Item> = { item: Item; id: StepId };
-type Owned<Item> = Entry<Item> & Held;
+type Ended = [method: RowReport['method'], params: object];
 
 export class Pass<Item> {
-  #isBusy = false;
+  readonly #source: Source<Item>;
+  readonly #writes: ItemWrites;
+  /** The items to claim before any further one. */
+  readonly #again: Row<Item>[] = [];
+  #running = 0;
+  #ended = 0;
+  /** Tells the pass that an item has ended. */
+  #wake: (() => void) | undefined;
+  /** Whether no further item starts. That is final, because the items that were read by then are dropped. */
+  #hasStopped = false;
   #isHeld = false;
-  #isRefused = false;
-  /** Whether the last item has had an outcome, so that a provider's pause is no sign of an outage. */
-  #maySleep = false;
-  /** The first error of an item that the next attempt sends again. */
+  /** The first error of an item that the next attempt runs again. */
   #failure: { error: unknown } | undefined;
+  /** The provider's request for a pause that ends last. */
+  #pause = { evidence: '', until: 0 };
+  /** The first time at which an item that is neither finished nor held can go on. */
+  #lookAt: number | undefined;
 
   constructor(
     private readonly attempt: Attempt,
     private readonly lane: Lane,
     private readonly each: Each<Item>,
-  ) {}
+  ) {
+    const { transport } = attempt.host;
+    this.#writes = new ItemWrites(transport, attempt.writes.trace);
+    this.#source = new Source(each, {
+      name: lane.record.operation,
+      downstreamKey: lane.grant.downstream_key,
+      logger: transport.logger,
+      goesOn: () => this.#goesOn(),
+    });
+  }
 
   async run(): Promise<Ending> {
-    const { attempt, lane, each } = this;
-    const batch: Entry<Item>[] = [];
-    for await (const item of each.items) {
-      if (batch.push({ item, id: each.id(item) }) < BATCH_ITEMS_MAX) continue;
-      await this.#runBatch(batch.splice(0));
-      if (!this.#goesOn()) break;
+    this.attempt.stepAside?.();
+    await this.#skipFinished();
+    await this.#startItems().catch((error: unknown) => {
+      this.#source.failure = { error };
+    });
+    await this.#until(() => this.#running === 0);
+    await this.#writes.close();
+    await this.#source.close();
+    return this.#ending();
+  }
+
+  async #skipFinished(): Promise<void> {
+    const { done, declined } = this.lane.grant.items ?? {};
+    for (let cursor = done || declined ? '' : undefined; cursor !== undefined;) {
+      const page = await this.#counts(cursor);
+      this.#source.skip(page.finished ?? []);
+      cursor = page.cursor;
     }
-    await this.#runBatch(batch);
+  }
+
+  async #startItems(): Promise<void> {
+    while (true) {
+      await this.#until(() => this.#running < this.each.limit);
+      if (!this.#goesOn()) return;
+      const rows = await this.#nextRows();
+      if (rows.length > 0) {
+        while (this.#pauseLeftMs() && this.#goesOn()) await sleep(Math.min(this.#pauseLeftMs(), POLL_MS));
+        if (this.#goesOn()) await this.#claim(rows);
+      } else {
+        await this.#until(() => this.#again.length > 0 || this.#running === 0);
+        if (this.#again.length === 0) return;
+      }
+    }
+  }
+
+  /** One for each free lane, unless the source is slow. */
+  async #nextRows(): Promise<Row<Item>[]> {
+    const { limit } = this.each;
+    const [source, room, until] = [this.#source, limit - this.#running, performance.now() + CARRY_MS];
+    const rows = this.#again.splice(0, room);
+    const known = rows.length;
+    while (rows.length < room && (rows.length === 0 || performance.now() < until)) {
+      const row = await (limit === 1 ? source.read() : source.readBehind());
+      if (!row) break;
+      rows.push(row);
+    }
+    if (limit > 1) source.check(rows.slice(known));
+    return rows;
+  }
+
+  async #claim(rows: Row<Item>[]): Promise<void> {
+    const [writes, ended] = [this.#writes, this.#ended];
+    const paused: Row<Item>[] = [];
+    let pauseMs = 0;
+    for (const [at, found] of (await writes.claim(rows.map((row) => this.#claimOf(row)))).entries()) {
+      const row = rows[at] as Row<Item>;
+      if ('grant' in found) void this.#runItem(row, found);
+      else if (found instanceof SemelError) {
+        if (found.code !== 'wrong_state') writes.error ??= this.#refusal(found);
+        else if (!found.retryAfterMs) this.#hasStopped = true;
+        else {
+          paused.push(row);
+          pauseMs = found.retryAfterMs;
+        }
+      } else if (found.answer === 'indeterminate') this.#isHeld = true;
+      else if (found.answer === 'in_progress') this.#lookAgain(found.retry_after_ms);
+      else if (found.answer !== 'completed' && found.answer !== 'expired') writes.error ??= claimError(found);
+    }
+    if (paused.length === 0) return;
+    // The outcome of a running item ends the store's pause.
+    await this.#until(() => this.#ended !== ended || this.#running === 0);
+    this.#again.push(...paused);
+    if (this.#ended !== ended) return;
+    this.#hasStopped = true;
+    this.#lookAt = performance.now() + pauseMs;
+  }
+
+  #claimOf({ key, name }: Row<Item>): ClaimCommand {
+    const { record, grant, claim } = this.lane;
+    const { withinSeconds, limit } = this.each;
+    return {
+      record: { ...record, key },
+      item_of: { record, fence: grant.fence, limit },
+      fingerprints: [],
+      attempt_id: randomUUID(),
+      service: claim.service,
+      on_failure: withinSeconds ? 'resend' : 'hold',
+      resend_for_s: withinSeconds,
+      lease_ms: withinSeconds ? undefined : LEASE_MS,
+      labels: idLabel(name),
+    };
+  }
+
+  /** An invalid item is the fault of this code, and not of the function's caller. */
+  #refusal(cause: SemelError): SemelError {
+    const message = `An item of the step "${this.lane.record.operation}" was refused: ${cause.message}`;
+    return isInvalid(cause) ? new ConfigurationError(message, { cause }) : cause;
+  }
+
+  async #runItem(row: Row<Item>, item: Owned): Promise<void> {
+    this.#running++;
+    try {
+      this.#writes.report(item, ...(await this.#try(row, item)));
+    } catch (error) {
+      // Even reading the application's error may throw, and nothing awaits this promise.
+      this.#writes.report(item, 'suspend', failureReport('the item has failed, and its error cannot be read', true));
+      this.#writes.error ??= error;
+    }
+    this.#running--;
+    this.#ended++;
+    this.#wake?.();
+  }
+
+  async #try(row: Row<Item>, item: Owned): Promise<Ended> {
+    if (!this.#goesOn() || this.#pauseLeftMs() || !this.#writes.isLive(item)) {
+      this.#again.push(row);
+      return ['release', { evidence: 'the item was never started' }];
+    }
+    try {
+      await runAsStep(item.record.operation, () => this.each.work.call(undefined, row.item, item.grant.downstream_key));
+      return ['complete', { outcome: fromValue(null) }];
+    } catch (error) {
+      if (error instanceof DeclinedError) return ['complete', { outcome: fromValue(error) }];
+      return provesNoEffect(error) ? this.#hadNoEffect(row, error) : this.#failed(row, error);
+    }
+  }
+
+  #hadNoEffect(row: Row<Item>, { evidence, retryAfterMs }: NoEffectError): Ended {
+    const until = performance.now() + (retryAfterMs ?? 0);
+    if (until > this.#pause.until) this.#pause = { evidence, until };
+    if (retryAfterMs && !row.isRetried && !isLazy(row.item)) {
+      row.isRetried = true;
+      this.#again.push(row);
+    } else {
+      this.#warn(row, 'had no effect', evidence);
+      this.#failure ??= { error: new NoEffectError(`the item ${JSON.stringify(row.name)}: ${evidence}`) };
+    }
+    return ['release', { evidence: toNote(evidence).trim() || 'the item has had no effect' }];
+  }
+
+  #failed(row: Row<Item>, error: unknown): Ended {
+    const { withinSeconds = 0 } = this.each;
+    const report = failureReport(failureReason(this.attempt.host.transport, error), true);
+    const waitsForCall = error instanceof PendingError && error.waitsUntil;
+    const laterMs = error instanceof LaterError ? (error.retryAfterMs ?? 0) : waitsForCall ? INNER_WAIT_MS : undefined;
+    if (error instanceof NeedsPersonError) return this.#needsPerson(row, error.message);
+    if (laterMs === undefined) {
+      if (withinSeconds) this.#failure ??= { error };
+      this.#warn(row, withinSeconds ? 'is sent again' : 'is held', explain(error));
+      return ['suspend', report];
+    }
+    if (laterMs >= withinSeconds * 1000) {
+      const advice = 'give the step a longer withinSeconds, or use steps.map';
+      return this.#needsPerson(row, `the item waits, but can't be sent again by then; ${advice}`);
+    }
+    this.#lookAgain(laterMs);
+    return ['suspend', { ...report, later_ms: laterMs }];
+  }
+
+  #needsPerson(row: Row<Item>, reason: string): Ended {
+    this.#warn(row, 'is held', reason);
+    return ['suspend', { ...failureReport(reason, false), needs_person: true }];
+  }
+
+  #warn({ name }: Row<Item>, fate: string, why: string): void {
+    const item = `the item ${JSON.stringify(name)} of the step "${this.lane.record.operation}"`;
+    this.attempt.host.transport.logger.warn(`semel: ${item} ${fate}: ${JSON.stringify(why)}`);
+  }
+
+  #lookAgain(ms = 0): void {
+    this.#lookAt = Math.min(this.#lookAt ?? Number.POSITIVE_INFINITY, performance.now() + ms);
+  }
+
+  #pauseLeftMs(): number {
+    return Math.max(this.#pause.until - performance.now(), 0);
+  }
+
+  #goesOn(): boolean {
+    const { attempt, lane } = this;
+    const pauseMsMax = attempt.handOverOn ? WORKER_PAUSE_MS_MAX : CALLER_PAUSE_MS_MAX;
+    if (this.#writes.error || this.#pauseLeftMs() > pauseMsMax || !attempt.takesItem(lane)) this.#hasStopped = true;
+    return !this.#hasStopped;
+  }
+
+  async #until(condition: () => boolean): Promise<void> {
+    while (!condition()) {
+      await new Promise<void>((resolve) => {
+        this.#wake = resolve;
+      });
+    }
+  }
+
+  async #ending(): Promise<Ending> {
+    const { attempt, lane } = this;
+    const [{ failure, conflict }, retryAfterMs] = [this.#source, this.#pauseLeftMs()];
+    if (retryAfterMs && (this.#failure || this.#hasStopped)) {
+      throw new NoEffectError(this.#pause.evidence, { retryAfterMs });
+    }
     if (!attempt.takesItem(lane)) return 'paused';
-    if (this.#failure) throw this.#failure.error;
-    const answer = await attempt.host.transport.call<ClaimAnswer>('claim', lane.claim, { owner: true });
-    if (answer.answer !== 'new' || answer.fence !== lane.grant.fence || !answer.items) throw new LeaseLostError();
-    const { done = 0, declined = 0, open, pause_ms = 0 } = answer.items;
-    const isBusy = this.#isBusy || this.#isRefused;
-    if (isBusy || this.#isHeld || open) {
-      lane.later = new LaterError({ retryAfterMs: isBusy ? Math.max(pause_ms, BUSY_WAIT_MS) : HELD_WAIT_MS });
-      lane.failure = { error: lane.later };
-      return 'later';
+    if (this.#writes.error) throw this.#writes.error;
+    if (failure?.error instanceof LaterError) return this.#waits(failure.error);
+    if (failure?.error instanceof NeedsPersonError) {
+      const message = `The items of the step "${lane.record.operation}" threw NeedsPersonError. Throw it in the step's function.`;
+      throw new ConfigurationError(message, { cause: failure.error });
     }
+    if (failure) throw failure.error;
+    const { done = 0, declined = 0, open, accepted } = await this.#counts();
+    if (conflict !== undefined && !this.#hasStopped && !accepted) {
+      throw new NeedsPersonError(
+        `different items have the id ${JSON.stringify(conflict)}, and only the first has run; give the others ids of their own, or leave them out, and then run \`semel continue\``,
+      );
+    }
+    if (this.#failure) throw this.#failure.error;
+    if (this.#lookAt !== undefined || this.#hasStopped) {
+      const waitMs = Math.max((this.#lookAt ?? 0) - performance.now(), WAIT_MS_MIN);
+      return this.#waits(new LaterError({ retryAfterMs: Math.min(waitMs, WAIT_MS_MAX) }));
+    }
+    // A verdict wakes it.
+    if (this.#isHeld || open) return this.#waits(new LaterError({ retryAfterMs: WAIT_MS_MAX }));
     lane.outcome = Outcome.json({ done, declined });
     return 'result';
   }
 
-  #goesOn(): boolean {
-    return !this.#isRefused && this.attempt.takesItem(this.lane);
+  #waits(later: LaterError): Ending {
+    this.lane.later = later;
+    this.lane.failure = { error: later };
+    return 'later';
   }
 
-  #claimOf({ id }: Entry<Item>): ClaimCommand {
-    const { record, grant, claim } = this.lane;
-    const { withinSeconds } = this.each;
-    if ([id].flat().join() === '') {
-      throw new ConfigurationError(`An item of the step "${record.operation}" has no id. Give each its own.`);
-    }
-    return {
-      record: { ...record, key: stepKey(grant.downstream_key, id) },
-      item_of: { record, fence: grant.fence },
-      fingerprints: [],
-      attempt_id: randomUUID(),
-      service: claim.service,
-      staged: true,
-      never_retake: true,
-      on_failure: withinSeconds ? 'resend' : 'hold',
-      resend_for_s: withinSeconds,
-      labels: idLabel(id),
-    };
-  }
-
-  /** Claims the items again for as long as that gets some of them further. An id may occur twice, for example. */
-  async #runBatch(entries: Entry<Item>[]): Promise<void> {
-    while (entries.length > 0 && this.#goesOn()) {
-      const [clock, claims] = [new Clock(), entries.map((entry) => this.#claimOf(entry))];
-      const [owned, busy]: [Owned<Item>[], Entry<Item>[]] = [[], []];
-      let refusal: SemelError | undefined;
-      for (const [position, answer] of (await claimRows(this.attempt.host.transport, claims)).entries()) {
-        const [entry, claim] = [entries[position] as Entry<Item>, claims[position] as ClaimCommand];
-        if (answer instanceof SemelError) refusal ??= answer;
-        else if (answer.answer === 'new') owned.push({ ...entry, claim, record: claim.record, grant: answer });
-        else if (answer.answer === 'in_progress') busy.push(entry);
-        else if (answer.answer === 'indeterminate') this.#isHeld = true;
-        else if (answer.answer !== 'completed' && answer.answer !== 'expired') refusal ??= claimError(answer);
-      }
-      const sleepMs = owned.length > 0 ? await this.#runOwned(owned, clock) : undefined;
-      if (refusal) throw isInvalid(refusal) ? new ConfigurationError(refusal.message, { cause: refusal }) : refusal;
-      if (sleepMs) await sleep(sleepMs);
-      this.#isBusy ||= busy.length === entries.length;
-      entries = busy.length === entries.length ? [] : [...owned, ...busy];
-    }
-  }
-
-  /** Takes the items that have run out of `rest`, and releases the others. Returns how long a provider asks to sleep. */
-  async #runOwned(rest: Owned<Item>[], clock: Clock): Promise<number | undefined> {
-    const { transport } = this.attempt.host;
-    const leaseMs = shortestMs(rest.map(({ grant }) => grant));
-    const renew = async (call: Call): Promise<number> => {
-      const rows = [...rest];
-      const answers = await extendRows(transport, 'renew', rows, call);
-      // The first ones may have been reported meanwhile.
-      return Math.min(leaseMs, shortestMs(answers.slice(rows.length - rest.length)));
-    };
-    const lease = new PlainAttempt(transport, clock, leaseMs, { renew });
-    const reports: RowReport[] = [];
-    let evidence = NOT_STARTED;
-    try {
-      await lease.enter(undefined);
-      for (let row = rest[0]; row && this.#goesOn(); row = rest[0]) {
-        // The store checks each `begin` against a stop and the last outcomes, so none is sent ahead.
-        const begun = lease.isLive(CALL) && (await this.#report(reports.splice(0), row));
-        if (begun instanceof SemelError && !isDisowned(begun)) throw begun;
-        this.#isRefused = begun instanceof SemelError || !lease.isLive(CALL) || !begun;
-        if (this.#isRefused) break;
-        const [report, maySleep] = [await this.#runItem(row), this.#maySleep];
-        this.#maySleep = !(report instanceof SemelError) && report.method === 'complete';
-        if (report instanceof SemelError) {
-          evidence = toNote(report.message).trim() || evidence;
-          if (maySleep && report.retryAfterMs && report.retryAfterMs <= SLEEP_MS_MAX) return report.retryAfterMs;
-          throw report;
-        }
-        reports.push(report);
-        rest.shift();
-      }
-      return undefined;
-    } finally {
-      lease.stop();
-      for (const [at, row] of rest.entries()) {
-        reports.push({ row, method: 'release', params: { evidence: at === 0 ? evidence : NOT_STARTED } });
-      }
-      await this.#report(reports);
-    }
-  }
-
-  /** Returns the item's report, or its `NoEffectError`. */
-  async #runItem(row: Owned<Item>): Promise<RowReport | SemelError> {
-    const { transport } = this.attempt.host;
-    const { operation } = row.record;
-    try {
-      await runAsStep(operation, () => this.each.work.call(undefined, row.item, row.grant.downstream_key));
-      return { row, method: 'complete', params: { outcome: fromValue(null) } };
-    } catch (error) {
-      if (error instanceof DeclinedError) return { row, method: 'complete', params: { outcome: fromValue(error) } };
-      if (provesNoEffect(error)) return error;
-      transport.logger.warn(
-        `semel: an item of the step "${operation}" has an unknown outcome: ${JSON.stringify(explain(error))}`,
-      );
-      this.#isHeld = true;
-      if (this.each.withinSeconds) this.#failure ??= { error };
-      const reason = error instanceof NeedsPersonError ? error.message : failureReason(transport, error);
-      return { row, method: 'suspend', params: failureReport(reason, true) };
-    }
-  }
-
-  /** Returns the answer to the `begin` of the next item. */
-  async #report(reports: RowReport[], next?: Held): Promise<unknown> {
-    const { error, begun } = await reportRows(this.attempt.host.transport, reports, next);
-    if (error) throw new UnrecordedError(fromValue(null), error);
-    return begun;
+  /** Repeats the step's claim, which writes nothing. */
+  async #counts(finishedAfter?: string): Promise<ItemCounts> {
+    const { attempt, lane } = this;
+    const claim = { ...lane.claim, step_of: { ...lane.claim.step_of, finished_after: finishedAfter } };
+    const call = { owner: true, trace: attempt.writes.trace };
+    const answer = await attempt.host.transport.call<ClaimAnswer>('claim', claim, call);
+    if (answer.answer !== 'new' || answer.fence !== lane.grant.fence || !answer.items) throw new LeaseLostError();
+    return answer.items;
   }
 }

@@ -22,7 +22,7 @@ import { bodyOf, throwIfDeclined } from '../values/step-results.js';
 import type { CallState, ClaimAnswer, ClaimCommand, NoGrant, StoredRecord } from '../values/wire.js';
 import { refuseInTransaction } from './ambient.js';
 import { callErrors, resultErrors } from './answers.js';
-import { Attempt, type Granted } from './attempt.js';
+import { Attempt, type Granted, type WorkerHooks } from './attempt.js';
 import type { Host } from './host.js';
 import { callAsStep } from './links.js';
 import { StepRunner } from './step-runner.js';
@@ -73,14 +73,14 @@ export class Definition {
   }
 
   /** Claims a due call for a worker. Returns a function that runs it, and throws unless that finishes the call. */
-  async resume({ record, fingerprints, kept_request }: StoredRecord, stop: AbortSignal) {
+  async resume({ record, fingerprints, kept_request }: StoredRecord, hooks: WorkerHooks) {
     const claim = this.#newClaim({ record, fingerprints, resumes: true });
     const clock = new Clock();
     const grant = await this.#claim(claim);
     if (grant.answer !== 'new') return undefined;
     grant.kept_request ??= kept_request;
     const { telemetry } = this.host.transport;
-    const run = () => this.#run({ claim, grant, clock, stop }, telemetry.start('run', 'run', record.operation));
+    const run = () => this.#run({ claim, grant, clock, ...hooks }, telemetry.start('run', 'run', record.operation));
     return () => telemetry.aroundWorker(record.operation, grant.traceparent, run);
   }
 
@@ -103,7 +103,7 @@ export class Definition {
     const outer = Attempt.current();
     // A call inside a step is part of that step, which a worker finishes before it hands over.
     const stop = outer?.enclosing ? undefined : outer?.handOverOn;
-    const call = () => this.#claimAndRun(claim, stop, emit);
+    const call = () => this.#claimAndRun(claim, { stop, stepAside: outer?.stepAside }, emit);
     return outer ? callAsStep(outer, { host, names, claim }, call) : call();
   }
 
@@ -151,7 +151,7 @@ export class Definition {
     }
   }
 
-  async #claimAndRun(claim: ClaimCommand, stop: AbortSignal | undefined, emit: (result: string) => void) {
+  async #claimAndRun(claim: ClaimCommand, hooks: WorkerHooks, emit: (result: string) => void) {
     let answer: ClaimAnswer | undefined;
     let clock!: Clock;
     try {
@@ -167,7 +167,7 @@ export class Definition {
       throw isFree ? cause : new PendingError('the store has not answered, and may not have the call', { cause });
     }
     const found = answer as ClaimAnswer;
-    if (found.answer === 'new') return this.#run({ claim, grant: found, clock, stop }, emit);
+    if (found.answer === 'new') return this.#run({ claim, grant: found, clock, ...hooks }, emit);
     const isOpen = found.answer === 'in_progress' || found.answer === 'indeterminate';
     emit(found.answer === 'completed' ? 'replayed' : isOpen ? 'pending' : found.answer);
     if (!claim.start || !(found.answer === 'completed' || (isOpen && found.feature_level))) return outcomeIn(found);

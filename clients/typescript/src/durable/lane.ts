@@ -8,6 +8,8 @@ import type { ClaimCommand, Grant, RecordId } from '../values/wire.js';
 
 /** The name of the steps that stand for inner calls. */
 export const LINK = 'semel.call';
+/** The store makes a call due when its inner call ends. This is for one in an item, or in another tenant or cluster. */
+export const INNER_WAIT_MS = 60_000;
 
 export function stepId({ operation, key }: RecordId): string {
   return `${operation} ${key}`;

@@ -3,6 +3,8 @@
 // A call whose last attempts have lapsed is a *suspect*, because it may have killed their processes. It runs alone.
 // Any crash gives every running call one lapse, so those with only one start together, apart from the rest.
 // While other calls are due too, suspects get about half of the time.
+//
+// A mailing may run for hours. So a call gives up its slot a moment after it has begun a step with items, and goes on.
 
 export const SLOTS = 8;
 /** If there are several functions, this many slots are kept for those that have none. */
@@ -11,6 +13,10 @@ const RESERVED = 2;
 const APART_MS = 10_000;
 const APART_MS_MAX = 60_000;
 const APART_FIRST_MS = 2000;
+/** A step with items keeps its slot for this long, so that short ones stay within `SLOTS`. */
+export const ASIDE_AFTER_MS = 1000;
+/** How many calls may run without a slot. Further ones keep theirs. */
+const ASIDE_MAX = 64;
 
 export interface DueCall {
   id: string;
@@ -25,6 +31,8 @@ function apartMs({ lapses }: DueCall): number {
 export class Slots {
   /** Each call, with the time at which it started. */
   readonly running = new Map<DueCall, number>();
+  /** The running calls that are ready to give up their slots, in that order. */
+  readonly #aside = new Set<DueCall>();
   /** The suspect that waits for the running calls to end. */
   #waiting: DueCall | undefined;
   #suspectsSince: number | undefined;
@@ -41,6 +49,24 @@ export class Slots {
     const fresh = due.filter(({ id }) => !ids.has(id));
     const chosen = this.#isOpen(now) ? this.#choose(fresh, now) : [];
     return chosen.filter((call) => this.#hasRoom(call.function, count) && this.running.set(call, now));
+  }
+
+  release(call: DueCall): void {
+    this.running.delete(call);
+    this.#aside.delete(call);
+  }
+
+  stepAside(call: DueCall): void {
+    if (this.running.has(call)) this.#aside.add(call);
+  }
+
+  get free(): number {
+    return SLOTS - this.#inSlots().length;
+  }
+
+  #inSlots(): DueCall[] {
+    const aside = new Set(this.#aside.values().take(ASIDE_MAX));
+    return [...this.running.keys()].filter((call) => !aside.has(call));
   }
 
   #choose<Call extends DueCall>(due: Call[], now: number): Call[] {
@@ -73,7 +99,8 @@ export class Slots {
   }
 
   #hasRoom(durable: object, count: number): boolean {
-    const mustShare = count > 1 && [...this.running.keys()].some((call) => call.function === durable);
-    return this.running.size < SLOTS - (mustShare ? RESERVED : 0);
+    const inSlots = this.#inSlots();
+    const mustShare = count > 1 && inSlots.some((call) => call.function === durable);
+    return inSlots.length < SLOTS - (mustShare ? RESERVED : 0);
   }
 }

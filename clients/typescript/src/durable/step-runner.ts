@@ -22,16 +22,14 @@ import type { Attempt } from './attempt.js';
 import type { Batch } from './batch.js';
 import { Check } from './checks.js';
 import { type Each, Pass } from './each.js';
-import { Lane, stepId } from './lane.js';
+import { INNER_WAIT_MS, Lane, stepId } from './lane.js';
 import { StepPromise } from './promises.js';
 import type { Request, StepOptions, Transactions } from './steps.js';
 import { noteTable } from './tables.js';
 import { outcomeOf } from './values.js';
 
-/** The store makes a call due when its inner call ends. This is for one in another tenant or cluster. */
-const INNER_WAIT_MS = 60_000;
-/** The feature level that has items. */
-const EACH_LEVEL = 9;
+/** The feature level whose items run side by side. */
+const EACH_LEVEL = 10;
 
 /** Checks the name here, because the store sees that of a read only in a later step's write. */
 function stepRecord({ call }: Attempt, operation: string, id: StepId | undefined): RecordId {

@@ -3,12 +3,14 @@
 import { takesNoArgument } from '../introspection/runtime/function-source.js';
 import type { StepId } from '../stored/step-keys.js';
 import type { Records } from '../transport/records.js';
-import { ConfigurationError } from '../values/errors.js';
+import { ConfigurationError, type Counts } from '../values/errors.js';
 import { isPlainFunction } from '../values/functions.js';
+import { checkRange } from '../values/limits.js';
 import type { Jsonified, Outcome } from '../values/outcome.js';
 import { RESEND_SECONDS_MAX } from '../values/recovery.js';
 import type { OnFailure, RecordId, WireFingerprint } from '../values/wire.js';
 import { Batch } from './batch.js';
+import { LIMIT_MAX } from './each.js';
 import type { StepRunner } from './step-runner.js';
 
 export interface StepOptions {
@@ -34,12 +36,11 @@ export interface EachOptions<Item> {
   id: (item: Item) => StepId;
   /** How long the provider remembers a key. An item with an unknown outcome is then sent again, and not held. */
   withinSeconds?: number;
-}
-
-/** The outcomes of the items of `steps.each`, in all attempts together. */
-export interface Counts {
-  done: number;
-  declined: number;
+  /**
+   * How many items run at once, up to 128. A deploy may change it. With the default of 1, an item ends before the next is
+   * read. A higher one refuses items that a later read changes, such as a reused object.
+   */
+  limit?: number;
 }
 
 /** What a check has learned. `result` is what the step would have returned. */
@@ -217,11 +218,12 @@ export class Steps {
   }
 
   /**
-   * One step that calls `work` for any number of items, one after the other, and counts them. Each attempt reads `items`
-   * anew, and skips those whose `id` has an outcome. The step ends when every item has one.
+   * One step that calls `work` for any number of items, up to `limit` at a time, and counts them. Each attempt reads
+   * `items` anew, and skips those whose `id` has an outcome. The step ends when every item has one. If `items` throws
+   * `LaterError`, the step pauses.
    *
-   * An item that throws `DeclinedError` is counted, and `NoEffectError` ends the attempt. After any other error the item
-   * is held, and the others go on. With `withinSeconds` it is sent again instead, so give `key` to the provider.
+   * An item is like a `once` step, but the others go on if it fails. With `withinSeconds` it is like a `resend` step, so
+   * give `key` to the provider. Equal items with one id run once, and different ones hold the call after the others.
    */
   each<Item>(
     name: string,
@@ -230,12 +232,13 @@ export class Steps {
     options: EachOptions<Item>,
   ): Promise<Counts> {
     return this.#step(name, () => {
-      const { id, withinSeconds } = options ?? {};
+      const { id, withinSeconds, limit = 1 } = options ?? {};
       if (typeof id !== 'function' || !(Symbol.iterator in Object(items) || Symbol.asyncIterator in Object(items))) {
         throw new ConfigurationError(
           `Pass the items, a function and an id, as in steps.each("${name}", users, send, { id: (user) => user.id }).`,
         );
       }
+      checkRange({ limit }, 1, LIMIT_MAX);
       const request = requestOf(name, work, 'retry', { ...options, id: undefined });
       if (request.optional) throw new ConfigurationError(`The step "${name}" has items, so it cannot be optional.`);
       if (withinSeconds !== undefined && checkWindow(name, withinSeconds) && takesNoArgument(work, 1)) {
@@ -243,7 +246,7 @@ export class Steps {
           `The step "${name}" would repeat its effects, because its function takes no key. Write (item, key) => … and send the key to the provider, or remove withinSeconds.`,
         );
       }
-      return this.#runner.each(request, { items, work, id, withinSeconds });
+      return this.#runner.each(request, { items, work, id, withinSeconds, limit });
     });
   }
 

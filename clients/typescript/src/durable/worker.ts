@@ -4,7 +4,7 @@ import { ConfigurationError, hasCode, messageOf, SemelError } from '../values/er
 import type { StoredRecord } from '../values/wire.js';
 import type { Definition } from './function.js';
 import type { Host } from './host.js';
-import { SLOTS, Slots } from './slots.js';
+import { ASIDE_AFTER_MS, SLOTS, Slots } from './slots.js';
 import { type ReceiptTable, tablesOf } from './tables.js';
 
 const FUNCTIONS_MAX = 256;
@@ -202,7 +202,7 @@ export class Worker {
     this.#listeners.add(check);
     try {
       if (operations.length < this.#functions.size) await this.#rest(this.#changes, SHARE_PAUSE_MS);
-      const query = this.#query(operations, SLOTS - this.#slots.running.size);
+      const query = this.#query(operations, this.#slots.free);
       return await this.host.transport.longPoll<Due>('due', query, WAIT_MS, abandoned.signal);
     } catch (error) {
       if (abandoned.signal.aborted) return undefined;
@@ -225,7 +225,14 @@ export class Worker {
         const warn = (error: unknown) =>
           this.#warn(`could not finish a call of ${call.stored.record.operation}`, error);
         if (stop.aborted) break;
-        const run = await call.function.resume(call.stored, stop).catch((error) => {
+        let asideTimer: NodeJS.Timeout | undefined;
+        const stepAside = (): void => {
+          asideTimer ??= setTimeout(() => {
+            this.#slots.stepAside(call);
+            this.#noteChange();
+          }, ASIDE_AFTER_MS).unref();
+        };
+        const run = await call.function.resume(call.stored, { stop, stepAside }).catch((error) => {
           if (error instanceof SemelError && error.retryable) throw error;
           warn(error);
         });
@@ -235,14 +242,15 @@ export class Worker {
           // A pending attempt has logged its cause.
           .then(onFinished, (error) => hasCode(error, 'pending') || warn(error))
           .finally(() => {
-            this.#slots.running.delete(call);
+            clearTimeout(asideTimer);
+            this.#slots.release(call);
             this.#jobs.delete(job);
             this.#noteChange();
           });
         this.#jobs.add(job);
       }
     } finally {
-      for (const call of unused) this.#slots.running.delete(call);
+      for (const call of unused) this.#slots.release(call);
     }
     return { hasStarted: unused.size < chosen, hasLeft: chosen < records.length };
   }

@@ -1,11 +1,11 @@
 import { randomUUID } from 'node:crypto';
 import { setImmediate } from 'node:timers/promises';
-import { NOT_STARTED } from '../attempt/claiming.js';
+import { NOT_STARTED, recordsOf } from '../attempt/claiming.js';
 import { Clock } from '../attempt/driver.js';
 import { PlainAttempt } from '../attempt/plain.js';
 import { failureReason, failureReport, type Held, releaseReport } from '../attempt/requests.js';
-import { claimRows, type Extended, extendRows, reportRows, sendOrQueue, shortestMs } from '../attempt/rows.js';
-import { claimCommand, type RunParams, type Windows } from '../attempt/run.js';
+import { type Extended, extendRows, extension, reportRows, sendOrQueue } from '../attempt/rows.js';
+import { claimCommand, fingerprintsOf, type RunParams, type Windows } from '../attempt/run.js';
 import type { Semel } from '../client.js';
 import { checkRename, type RenameOptions } from '../stored/former-operations.js';
 import { claimError } from '../transport/answers.js';
@@ -13,13 +13,21 @@ import { isDisowned, lostToCancel } from '../transport/key-status.js';
 import type { Report } from '../transport/reports.js';
 import { backoffMs, sleep } from '../transport/retry.js';
 import type { Call } from '../transport/transport.js';
-import { ExpiredError, hasCode, provesNoEffect, SemelError, UnrecordedError } from '../values/errors.js';
+import {
+  ConfigurationError,
+  ExpiredError,
+  hasCode,
+  provesNoEffect,
+  SemelError,
+  UnrecordedError,
+} from '../values/errors.js';
 import { checkHandler } from '../values/functions.js';
 import { BATCH_ITEMS_MAX, checkRange } from '../values/limits.js';
 import { type MessageId, messageKey } from '../values/message-key.js';
 import { fromValue } from '../values/outcome.js';
 import { checkRecovery, downstreamUuid, type RecoveryOptions } from '../values/recovery.js';
-import type { ClaimCommand, RecordId } from '../values/wire.js';
+import { digestOf, isLazy, Probe } from '../values/rows.js';
+import type { ClaimAnswer, ClaimCommand, RecordId } from '../values/wire.js';
 
 const CONCURRENCY_MAX = 64;
 const FAILURES_KEPT_MAX = 1000;
@@ -41,7 +49,10 @@ export interface ImportParams<Row>
   key: (row: Row) => MessageId;
   /**
    * Rows in each call of the handler: at most 256, which is the default. A crash leaves all rows of a call in doubt, so
-   * use 1 if each row has a separate effect, such as a mail. With 1, up to 32 rows are still read and claimed ahead.
+   * use 1 if each row has a separate effect, such as a mail.
+   *
+   * Rows that a later read changes, such as a reused object, need 1, and then run one at a time. If the first rows show
+   * that the source doesn't do this, up to 32 are read and claimed ahead.
    */
   batchSize?: number;
   /** Batches handled at once. Defaults to 1. */
@@ -87,7 +98,7 @@ export interface ImportReport<Row> {
 }
 
 type Handler<Row> = (items: Required<ImportItem<Row>>[], context: { signal: AbortSignal }) => unknown;
-type Entry<Row> = { row: Row; index: number; record: RecordId; claim: ClaimCommand };
+type Entry<Row> = { row: Row; index: number; key: string; record: RecordId; claim: ClaimCommand };
 type Owned<Row> = Entry<Row> & Held & { untrack(): void };
 /** The answer to a `begin` that was sent with the previous row's report, and a clock from before that. */
 type Begun = { answer: Extended; clock: Clock };
@@ -138,6 +149,14 @@ async function* withPauses<Row>(rows: ImportParams<Row>['rows']): AsyncGenerator
   }
 }
 
+function shortestMs(answers: Extended[]): number {
+  const leases = answers.map((answer) => {
+    if (answer instanceof SemelError) throw answer;
+    return answer.lease_ms;
+  });
+  return Math.min(...leases);
+}
+
 class Import<Row> {
   readonly #report: ImportReport<Row> = { imported: 0, skipped: 0, failed: 0, failures: [] };
   /** The time that the handler has taken for the imported rows. */
@@ -154,19 +173,26 @@ class Import<Row> {
     // A worker that fails closes the shared generator. The others finish their batches and then stop.
     const batches = this.#batches();
     const workers = Array.from({ length: this.params.concurrency ?? 1 }, async () => {
-      for await (const batch of batches) {
-        try {
-          await this.#importBatch(batch);
-          this.params.onProgress?.({ ...this.#report });
-        } catch (error) {
-          this.#hasFailed = true;
-          throw error;
-        }
-      }
+      for await (const batch of batches) await this.#handle(batch);
     });
     await Promise.allSettled(workers);
     await Promise.all(workers);
     return this.#report;
+  }
+
+  async #handle(batch: Entry<Row>[]): Promise<void> {
+    try {
+      await this.#importBatch(batch);
+      this.params.onProgress?.({ ...this.#report });
+    } catch (error) {
+      this.#hasFailed = true;
+      throw error;
+    }
+  }
+
+  /** Whether reading a row runs code, which may change earlier rows. */
+  get #isStreamed(): boolean {
+    return !Array.isArray(this.params.rows);
   }
 
   get #isByRow(): boolean {
@@ -179,19 +205,24 @@ class Import<Row> {
     return Math.min(AHEAD_ROWS_MAX, imported, (imported * AHEAD_MS_MAX) / Math.max(this.#handlerMs, 1));
   }
 
-  /** Yields the rows that are claimed together. */
+  /** Yields the rows that are claimed together. It handles a row itself if that must end before the next is read. */
   async *#batches(): AsyncGenerator<Entry<Row>[]> {
     const { rows, key, batchSize = BATCH_ITEMS_MAX, ...shared } = this.params;
+    const probe =
+      this.#isByRow && this.#isStreamed
+        ? new Probe((row: Row) => `${digestOf(row)} ${this.#fingerprintOf(row)}`)
+        : undefined;
     let batch: Entry<Row>[] = [];
     let keptBytes = 0;
     let index = 0;
     for await (const row of this.#isByRow ? withPauses(rows) : rows) {
       if (row !== NO_ROW_YET) {
+        probe?.noteRead(row);
         try {
           const params = { ...shared, onFailure: recoveryMethod(this.params), key: messageKey(key(row)), request: row };
           const record = this.semel.records.identify(params);
           const claim = claimCommand(record, params, this.semel.defaultService);
-          batch.push({ row, index, record, claim });
+          batch.push({ row, index, key: params.key, record, claim });
           keptBytes += Buffer.byteLength(claim.kept_request ?? '');
         } catch (error) {
           if (!(error instanceof SemelError && hasCode(error, 'invalid_input', 'request_too_large'))) throw error;
@@ -200,17 +231,57 @@ class Import<Row> {
         index++;
       }
       const isFull = batch.length >= (this.#isByRow ? this.#rowsAhead() : batchSize);
-      if (batch.length > 0 && (isFull || row === NO_ROW_YET || keptBytes >= BATCH_KEPT_BYTES_MAX)) {
-        yield batch;
+      const mustEnd = probe !== undefined && (!probe.isIntact || isLazy(row));
+      if (batch.length > 0 && (mustEnd || isFull || row === NO_ROW_YET || keptBytes >= BATCH_KEPT_BYTES_MAX)) {
+        if (!mustEnd || batch.length > 1) this.#checkIntact(batch);
+        if (mustEnd) await this.#handle(batch);
+        else yield batch;
+        probe?.noteEnded();
         batch = [];
         keptBytes = 0;
       }
     }
+    this.#checkIntact(batch);
     if (batch.length > 0) yield batch;
+  }
+
+  /** Refuses rows that a later read has changed, because each would run with the values of the last. */
+  #checkIntact(batch: Entry<Row>[]): void {
+    this.#refuseChanged(
+      batch,
+      ({ row, claim }) => (!this.#isByRow && isLazy(row)) || this.#fingerprintOf(row) !== claim.fingerprints[0]?.digest,
+    );
+  }
+
+  /** Undefined for an invalid row. */
+  #fingerprintOf(row: Row): string | undefined {
+    try {
+      return fingerprintsOf({ ...this.params, key: '', onFailure: undefined, request: row })[0]?.digest;
+    } catch {
+      return undefined;
+    }
+  }
+
+  /** Refuses a row whose key has changed, or for which `hasChanged` is true. */
+  #refuseChanged(entries: Entry<Row>[], hasChanged?: (entry: Entry<Row>) => boolean): void {
+    if (!this.#isStreamed) return;
+    const changed = entries.find((entry) => {
+      try {
+        return messageKey(this.params.key.call(undefined, entry.row)) !== entry.key || hasChanged?.(entry);
+      } catch {
+        return true; // It was valid when it was read.
+      }
+    });
+    if (!changed) return;
+    const advice = this.#isByRow ? '' : ', or pass batchSize: 1';
+    throw new ConfigurationError(
+      `Reading a later row changes row ${changed.index}, as with a reused object or a lazy group. Yield a copy of each row${advice}.`,
+    );
   }
 
   async #importBatch(batch: Entry<Row>[]): Promise<void> {
     const { signal, leaseMs = LEASE_MS_DEFAULT, waitMs = 2 * leaseMs } = this.params;
+    const { transport } = this.semel;
     const waitUntil = performance.now() + waitMs;
     let pending = batch;
     for (let round = 0; pending.length > 0; round++) {
@@ -220,7 +291,8 @@ class Import<Row> {
       // The first round always gets a second: a key that occurs twice in a batch waits for its own first row.
       const mayWait = round === 0 || performance.now() < waitUntil;
       const claims = pending.map((entry) => entry.claim);
-      const answers = await claimRows(this.semel.transport, claims, signal);
+      await transport.reports.beforeClaim(claims.flatMap(recordsOf), { signal });
+      const answers = await transport.batch<ClaimAnswer>('claim', claims);
       const granted: (Entry<Row> & Held)[] = [];
       const busy: Entry<Row>[] = [];
       let fatal: SemelError | undefined;
@@ -239,10 +311,9 @@ class Import<Row> {
         else if (answer.answer === 'in_progress' && mayWait) busy.push(entry);
         else this.#fail(entry, claimError(answer));
       }
-      const { reports } = this.semel.transport;
       const owned = granted.map((row) => ({
         ...row,
-        untrack: reports.track({ record: row.record, fence: row.grant.fence }),
+        untrack: transport.reports.track({ record: row.record, fence: row.grant.fence }),
       }));
       try {
         if (this.#isByRow && owned.length > 1) await this.#applyEach([...owned]);
@@ -312,6 +383,7 @@ class Import<Row> {
       const renew = (call: Call) => extendRows(transport, 'renew', owned, call).then(shortestMs);
       attempt = new PlainAttempt(transport, clock, shortestMs(begun), { renew });
       await attempt.enter(this.params.signal);
+      this.#refuseChanged(owned); // Another worker may have read on meanwhile.
       return { owned, attempt };
     } catch (error) {
       attempt?.stop();
@@ -352,7 +424,7 @@ class Import<Row> {
     const outcome = fromValue(null);
     const clock = new Clock();
     const goesOn = !this.#hasFailed && !this.params.signal?.aborted;
-    const { error, begun } = await this.#end(
+    const { error, answers } = await this.#end(
       'complete',
       owned,
       { outcome: outcome.toJSON() },
@@ -362,7 +434,7 @@ class Import<Row> {
     if (error) throw new UnrecordedError(outcome, error);
     this.#report.imported += owned.length;
     this.#handlerMs += clock.startedAt - startedAt;
-    return begun ? { answer: begun as Extended, clock } : undefined;
+    return answers[0] ? { answer: answers[0] as Extended, clock } : undefined;
   }
 
   async #release(owned: Owned<Row>[], evidence: string): Promise<void> {
@@ -374,7 +446,9 @@ class Import<Row> {
 
   #end(method: Report['method'], owned: Owned<Row>[], params: object, next?: Held) {
     const reports = owned.map((row) => ({ row, method, params }));
-    return reportRows(this.semel.transport, reports, next);
+    const { transport } = this.semel;
+    const timeoutMs = method === 'complete' ? transport.reportTimeoutMs : transport.timeoutMs;
+    return reportRows(transport, reports, { method: 'begin', commands: next ? [extension(next)] : [] }, { timeoutMs });
   }
 
   #fail({ row, index }: { row: Row; index: number }, error: SemelError): void {

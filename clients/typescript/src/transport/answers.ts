@@ -65,5 +65,8 @@ export function pendingError(
   const why = waiting
     ? `it waits until ${waiting.until}, or for a wake`
     : (reason ?? (state ? ACTIVITIES[state] : 'it is open'));
-  return new PendingError(why, { ...options, ...waitOf(answer), state, held, accepted, retryAfterMs });
+  const counts = Object.fromEntries(
+    (answer.step_items ?? []).map(({ step, done = 0, declined = 0 }) => [step, { done, declined }]),
+  );
+  return new PendingError(why, { ...options, ...waitOf(answer), state, held, accepted, retryAfterMs, counts });
 }

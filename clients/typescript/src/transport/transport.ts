@@ -80,7 +80,7 @@ function encode(method: string, params: object): string {
   return `{"items":[${items.map(([verb, command]) => `{"${verb}":${encode(verb, command)}}`).join()}]}`;
 }
 
-/** A batch of claims has no other command, so a node that is too old for one of its claims has applied nothing. */
+/** A node that is too old for a claim of a batch has granted none. Its reports are harmless to repeat. */
 function isFromOlderNode(json: (Partial<Refusal> & { items?: { refused?: Refusal }[] }) | undefined): boolean {
   return Array.isArray(json?.items) ? json.items.some((item) => rejectsLevel(item?.refused)) : rejectsLevel(json);
 }

@@ -232,6 +232,7 @@ export function provesNoEffect(error: unknown): error is NoEffectError {
  * Ends an attempt of a durable function without a failure. The step runs again after `retryAfterMs`, at most 28 days, or
  * at `Semel.wake`. Throw it in a `retry` step, a `resend` step or a check. In a `once` step it means "sent, outcome
  * unknown", and needs a check. The caller gets `data`, up to 16 KiB of JSON, in its `PendingError` and from `httpAnswer`.
+ * Thrown by the source of `steps.each`, it pauses that step.
  */
 export class LaterError extends SemelError {
   /** @internal */
@@ -282,6 +283,12 @@ export class DeclinedError extends SemelError {
   }
 }
 
+/** The outcomes of the items of `steps.each`, in all attempts together. */
+export interface Counts {
+  done: number;
+  declined: number;
+}
+
 export interface PendingOptions extends ErrorOptions {
   state?: Activity;
   held?: string;
@@ -289,6 +296,7 @@ export interface PendingOptions extends ErrorOptions {
   accepted?: boolean;
   waitsUntil?: Date;
   data?: unknown;
+  counts?: Record<string, Counts>;
 }
 
 /** A call of a durable function has not finished, and may have had effects. Never report it as a failure. */
@@ -302,10 +310,12 @@ export class PendingError extends SemelError {
   /** If the call is waiting: when it is due, and the `data` of its `LaterError`. */
   readonly waitsUntil: Date | undefined;
   readonly data: unknown;
+  /** From a function's `result`: the counts of each `steps.each` that has begun, by the step's name. */
+  readonly counts: Readonly<Partial<Record<string, Counts>>>;
 
   constructor(
     reason: string,
-    { state, held, retryAfterMs, accepted = false, waitsUntil, data, ...options }: PendingOptions = {},
+    { state, held, retryAfterMs, accepted = false, waitsUntil, data, counts = {}, ...options }: PendingOptions = {},
   ) {
     const usual = accepted
       ? 'A worker goes on.'
@@ -319,6 +329,7 @@ export class PendingError extends SemelError {
     this.accepted = accepted;
     this.waitsUntil = waitsUntil;
     this.data = data;
+    this.counts = counts;
   }
 }
 

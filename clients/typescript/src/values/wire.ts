@@ -50,6 +50,8 @@ export interface StepOf extends LabelMembers {
   optional: boolean;
   /** The step has items. */
   each?: true;
+  /** Asks for a page of its finished items. It is empty for the first. */
+  finished_after?: string;
   /** Makes the step stand for a call inside this one. `inside` is the step whose function makes that call. */
   link?: { call?: RecordId; inside?: RecordId };
 }
@@ -70,6 +72,8 @@ export interface CallState {
   waiting?: { until: string; data?: string };
   /** Set if no failure frees the call's key. */
   feature_level?: number;
+  /** From `result`: the counts of its steps that have items. */
+  step_items?: { step: string; done?: number; declined?: number }[];
 }
 
 export type State = 'in_progress' | 'indeterminate' | 'completed' | 'expired';
@@ -137,6 +141,18 @@ export interface StoredRecord {
   lapses?: number;
 }
 
+export interface ItemCounts {
+  done?: number;
+  declined?: number;
+  /** Those that may have taken effect, and have no outcome. */
+  open?: number;
+  /** The step has asked for a person, who has continued its call. */
+  accepted?: boolean;
+  /** With `finished_after`: the ends of the keys of finished items, and where the next page begins. */
+  finished?: string[];
+  cursor?: string;
+}
+
 export interface Grant {
   answer: 'new';
   fence: string;
@@ -173,8 +189,8 @@ export interface Grant {
   context?: string;
   traceparent?: string;
   order?: RecordId[];
-  /** For a step with items: their counts, and how long the next one must wait. */
-  items?: { done?: number; declined?: number; open?: number; pause_ms?: number };
+  /** For a step with items: their counts. */
+  items?: ItemCounts;
   /** An earlier attempt may have acted, so the step's check runs first. */
   check?: { settles_in_ms?: string | number; may_send?: boolean };
 }
