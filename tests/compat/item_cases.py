@@ -88,6 +88,8 @@ def check_mailing(node: Running, case: Json, restored: bool) -> None:
     if state == "held":
         for kind in ("held", "needs-person"):
             settle(node, items[kind])
+    if restored and "unseen" in items:
+        decide_unknown_items(node, case)
 
     grant = resume(node, claim)
     within({"downstream_key": case["downstream_key"]}, grant)
@@ -106,6 +108,23 @@ def check_mailing(node: Running, case: Json, restored: bool) -> None:
         complete(node, step["claim"], answer["fence"])
     complete(node, claim, grant["fence"])
     within(replay_of(claim), digested(node.call("claim", claim)))
+
+
+def decide_unknown_items(node: Running, case: Json) -> None:
+    """After a restore, an attempt gets no item that the lost cluster may have sent. The call waits for one decision."""
+    claim, steering = case["claim"], {"record": case["claim"]["record"], **REASON}
+    grant = resume(node, claim)
+    step = start(node, under(case["step"]["claim"], grant["fence"]) | {"attempt_id": str(uuid.uuid4())})
+    for kind in UNSENT:
+        answer = node.call("claim", of_step(case["items"][kind]["claim"], step["fence"]))
+        need(answer.get("answer") != "new", f"THE ITEM {kind} RAN BEFORE THE DECISION")
+    within({"code": "wrong_state"}, answer, "the unseen item")
+    report(node, "release", step["claim"], step["fence"], evidence="paused")
+    report(node, "suspend", claim, grant["fence"], ending="hand_over")
+    within({"held": "restored"}, read(node, claim), "the call")
+    within([], due(node, claim), "due")
+    within({"code": "wrong_state"}, node.call("continue", steering), "a continue without a decision")
+    good(node.call("continue", steering | {"unknown_items": "hold"}))
 
 
 def resume(node: Running, claim: Json) -> Json:

@@ -1,0 +1,33 @@
+"""A worker with one mailing, for release 0.7.0 and for today's SDK. SIGTERM makes it hand the call over.
+
+newsletter.py PROVIDER_URL USERS [LIMIT]
+"""
+
+import signal
+import sys
+import threading
+import urllib.request
+
+import semel
+
+PROVIDER_URL, USERS, *LIMIT = sys.argv[1:]
+client = semel.Client()
+
+
+def send(user: int, key: str) -> None:
+    urllib.request.urlopen(f"{PROVIDER_URL}/{user}", key.encode()).close()
+
+
+@client.durable("newsletter")
+def newsletter(steps: semel.Steps) -> int:
+    if LIMIT:
+        return steps.each("mail", send, range(int(USERS)), id=str, limit=int(LIMIT[0])).done
+    return steps.each("mail", send, range(int(USERS)), id=str).done
+
+
+stopping = threading.Event()
+signal.signal(signal.SIGTERM, lambda *_: stopping.set())
+newsletter.start(key="january", principal="ann")
+client.start_worker()
+stopping.wait()
+client.close()
