@@ -16,6 +16,8 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
 from handlers.extensions import EXTENSIONS, generate_extended, supported
 from handlers.fixture import Fixture, start_database
 from handlers.generator import generate
+from handlers.mailings import FORM as EACH
+from handlers.mailings import Mailing, generate_mailing
 from handlers.model import Case
 from handlers.suite import Suite, report, summarize_failures
 from kit import ROOT, SEMEL, Sandbox
@@ -23,15 +25,16 @@ from runner.driver import STDERR_BYTES_SHOWN, choose, discover
 from runner.waiting import Failure
 
 
-def cases(name: str, supports: frozenset[str], arguments: argparse.Namespace) -> list[Case]:
+def cases(name: str, supports: frozenset[str], arguments: argparse.Namespace) -> list[Case | Mailing]:
     """Each driver has seeds of its own, which don't depend on the drivers that run beside it."""
     first = arguments.seed + list(discover(ROOT, SEMEL)).index(name) * arguments.count
     extensions = supported(supports)
-    chosen = []
+    chosen: list[Case | Mailing] = []
     for seed in arguments.case or range(first, first + arguments.count):
         chosen.append(generate(seed))
         chosen += [generate_extended(seed, extension, supports) for extension in extensions]
-    if lacking := set(arguments.form or ()) & set(EXTENSIONS) - set(extensions):
+        chosen += [generate_mailing(seed)] if EACH in supports else []
+    if lacking := set(arguments.form or ()) - {"durable", *extensions, *supports & {EACH}}:
         report("skipped", f"{', '.join(sorted(lacking))}: {name}", "its driver does not declare support")
     return [case for case in chosen if not arguments.form or case.form in arguments.form]
 
@@ -90,7 +93,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=1, help="the first seed of the first driver (default: 1)")
     parser.add_argument("--count", type=int, default=12, help="the number of handlers for each driver (default: 12)")
     parser.add_argument("--case", type=int, action="append", metavar="SEED", help="run this handler; can be repeated")
-    forms = ("durable", *EXTENSIONS)
+    forms = ("durable", *EXTENSIONS, EACH)
     parser.add_argument("--form", choices=forms, action="append", help="run only this form; can be repeated")
     parser.add_argument(
         "--endings",

@@ -49,7 +49,6 @@ class Newsletter:
         self.workers, self.turn = list[Worker](), threading.Condition()
         self.sent, self.keys = Counter[int](), defaultdict[int, set[str]](set)
         self.port = box.enter_context(service(self._send)).server_port
-        box.callback(lambda: [self.kill(worker) for worker in self.workers])
 
     def _send(self, handler: BaseHTTPRequestHandler, key: bytes) -> tuple[int, dict[str, str], bytes]:
         """A kill finds the mail of an odd user sent, and that of an even one unsent."""
@@ -69,6 +68,7 @@ class Newsletter:
         command = [HERE / "programs/newsletter.py", f"http://127.0.0.1:{self.port}/{number}", USERS, *limit]
         with self.turn:
             self.workers.append(Worker(release, self.box.spawn(f"worker-{number}", sys.executable, *command, env=env)))
+        self.box.callback(self.kill, self.workers[-1])
         return self.workers[-1]
 
     def allow(self, worker: Worker, count: int) -> None:

@@ -29,9 +29,9 @@ from semel.receipts import AsyncPsycopg, AsyncReceipts, Psycopg, Receipts
 
 Message = dict[str, Any]
 IS_ASYNC = "--async" in sys.argv
-SUPPORTS = ["calls", "types", "later", "endings", "record", "context", "map", "added", "holds"]
+SUPPORTS = ["calls", "types", "later", "endings", "record", "context", "map", "added", "holds", "each"]
 SUPPORTS += [*handlers_lanes.ASYNCIO_WAYS, "forget"] if IS_ASYNC else []
-PERFORMED = ("step", "fork", "label", "block", "spawn", "forget", "added")
+PERFORMED = ("step", "fork", "label", "block", "spawn", "forget", "added", "each")
 LINE_BYTES_MAX = 2 << 20
 output = threading.Lock()
 questions: dict[str, Future[Message]] = {}
@@ -241,6 +241,8 @@ class Attempt:
             return self._steps.label(order["name"], order["value"])
         if do == "added":
             return "yes" if self._steps.added(order["name"], order["item"] or None) else "no"
+        if do == "each":
+            return await self._each(order)
         if do == "fork":
             return await self._fork(order["lanes"])
         if do == "call":
@@ -291,6 +293,20 @@ class Attempt:
         if "settles_after_ms" in order:
             options.update(check=lambda key: adapt(check(key)), settles_after=order["settles_after_ms"] / 1000)
         return getattr(self._steps, kind)(name, function, **options)
+
+    async def _each(self, order: Message) -> str:
+        def source() -> Iterator[str]:
+            yield from order["items"]
+            if order["pause_ms"]:
+                raise semel.Later(order["pause_ms"] / 1000)
+
+        async def act(item: str, key: str) -> None:
+            obey(await ask(str(uuid.uuid4()), {"event": "act", "order": order["id"], "item": item, "key": key}))
+
+        options = {"id": str.lower, "limit": order["limit"], "within": 3600 if order["resend"] else None}
+        step = self._steps.each(order["name"], lambda item, key: adapt(act(item, key)), source(), **options)
+        counts = await resolved(step)
+        return f"{counts.done}/{counts.declined}"
 
     async def _together(self, order: Message) -> None:
         numbers, then = range(len(order["lanes"])), iter(order["then"])

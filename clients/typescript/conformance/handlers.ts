@@ -43,6 +43,9 @@ interface Order {
   how: 'map' | 'gather' | 'completed' | 'race';
   limit: number;
   then: Order[][];
+  items: string[];
+  resend: boolean;
+  pause_ms: number;
 }
 
 interface Command {
@@ -131,6 +134,7 @@ async function perform(steps: Steps, order: Order, isInBlock = false): Promise<u
   if (order.do === 'label') return steps.label(order.name, order.value);
   if (order.do === 'added') return steps.added(order.name, { id: order.item || undefined }) ? 'yes' : 'no';
   if (order.do === 'call') return durable({ argument: key }, { key, principal });
+  if (order.do === 'each') return each(steps, order);
   if (order.do === 'together') return together(steps, order);
   if (order.do === 'block') {
     return block(steps, order.orders).catch((error) =>
@@ -162,6 +166,20 @@ function step(steps: Steps, order: Order, isInBlock: boolean): Promise<unknown> 
   const options = { id, optional, ...(settles_after_ms && { check, settlesAfterSeconds: settles_after_ms / 1000 }) };
   if (kind === 'resend') return steps.resend(name, act, { ...options, withinSeconds: 3600 });
   return kind === 'once' ? steps.once(name, act, options) : steps.retry(name, act, options);
+}
+
+async function each(steps: Steps, order: Order): Promise<string> {
+  function* source(): Generator<string> {
+    yield* order.items;
+    if (order.pause_ms) throw new LaterError({ retryAfterMs: order.pause_ms });
+  }
+  const act = (item: string, key: string) => ask(randomUUID(), { event: 'act', order: order.id, item, key }).then(obey);
+  const { done, declined } = await steps.each(order.name, source(), act, {
+    id: (item) => item.toLowerCase(),
+    limit: order.limit,
+    ...(order.resend && { withinSeconds: 3600 }),
+  });
+  return `${done}/${declined}`;
 }
 
 async function together(steps: Steps, order: Order): Promise<void> {
@@ -210,7 +228,7 @@ async function follow(steps: Steps, lane: Id, first: object): Promise<string> {
   for (let event = first; ;) {
     const order = await ask(lane, event);
     if (order.do === 'rethrow') throw wrapped(lastError, order);
-    if (!['step', 'fork', 'label', 'block', 'spawn', 'forget', 'added'].includes(order.do)) return obey(order);
+    if (!['step', 'fork', 'label', 'block', 'spawn', 'forget', 'added', 'each'].includes(order.do)) return obey(order);
     event = { event: 'next', ...(await outcomeOf(() => perform(steps, order), keep)) };
   }
 }
@@ -238,7 +256,7 @@ const commands = {
 };
 
 const supports = ['calls', 'no_calls_in_transactions', 'later', 'map', 'gather', 'completed', 'race'];
-supports.push('endings', 'forget', 'record', 'context', 'added', 'holds');
+supports.push('endings', 'forget', 'record', 'context', 'added', 'holds', 'each');
 print({ event: 'ready', hang_up: true, supports });
 for await (const line of createInterface(process.stdin)) {
   const message: Command & Order = JSON.parse(line);

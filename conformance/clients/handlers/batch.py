@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from datetime import UTC, datetime
 from typing import Any
 
 from runner.cluster import Json
@@ -15,6 +16,8 @@ from .fixture import Fixture
 from .history import Answer, Typed
 from .interpreter import serve
 from .judge import Finding, judge, must_roll_back
+from .mailer import Mailer, open_records
+from .mailings import Mailing, judge_mailing
 from .model import END, Case
 from .process import Exited, Lane
 from .resolver import settle_held_steps, step_name
@@ -23,9 +26,10 @@ from .world import Work, World
 #: More would overload a debug build on a busy machine, until every lease lapses.
 CALLS_MAX = 8
 #: Restarts are expensive, so a kill waits for more attempts to reach theirs. After the last, they throw instead.
-CASES_PER_KILL = 20
+CASES_PER_KILL, MAILINGS_PER_KILL = 20, 4
 KILL_DELAY_S = 0.6
-#: Kills, lost answers and short leases end this long after every request has had its first call.
+#: Kills, lost answers and short leases end this long after every request has had its first call, and every mailing
+#: has reached its kills.
 FAULTS_LINGER_S = 2.5
 LOST_SHARE = 0.03
 SHORT_LEASE_MS, LEASE_MS = 1500, 5000
@@ -35,15 +39,18 @@ PASS_PAUSE_S = 1.5
 
 
 class Batch:
-    def __init__(self, fixture: Fixture, cases: list[Case], wait_s: float) -> None:
+    def __init__(self, fixture: Fixture, cases: list[Case], wait_s: float, mailings: Sequence[Mailing] = ()) -> None:
         self._fixture, self._wait_s = fixture, wait_s
         self._worlds = {key: World(case, key, self) for case in cases for key in [fixture.new_key()]}
+        self._mailers = [Mailer(fixture, mailing, self) for mailing in mailings]
+        #: What has become of each mailing.
+        self.mailed: list[tuple[Mailer, Finding | None]] = []
         self._tasks = asyncio.TaskGroup()
         self._attempts: list[asyncio.Task[None]] = []
         self._is_kill_wanted = self._is_over = False
         self._restarting = asyncio.Lock()
         self._calls = asyncio.Semaphore(CALLS_MAX)
-        self._kills_max = max(2, len(cases) // CASES_PER_KILL)
+        self._kills_max = max(2, len(cases) // CASES_PER_KILL, len(mailings) // MAILINGS_PER_KILL)
         self.kills = 0
         #: Attempts that are left without orders would keep the worker's slots.
         self.needs_restart = False
@@ -55,7 +62,9 @@ class Batch:
         async with self._tasks:
             start = self._tasks.create_task
             background = [start(self._kill()), start(self._operate()), start(self._end_faults())]
+            mailing = asyncio.gather(*(start(mailer.follow(self._wait_s)) for mailer in self._mailers))
             early = await asyncio.gather(*(start(self._follow(world)) for world in worlds))
+            mailed = await mailing
             async with self._restarting:
                 self._is_over = True
                 fixture.functions.clear()
@@ -63,6 +72,8 @@ class Batch:
                 for task in background + self._attempts:
                     task.cancel()
         # An effect may have come after its request had ended.
+        for mailer, finding in zip(self._mailers, mailed, strict=True):
+            self.mailed.append((mailer, finding or judge_mailing(mailer.sending)))
         late = [found if (found := self._judge(world)) and found.rule != "ends" else None for world in worlds]
         return [(world, second or first) for world, first, second in zip(worlds, early, late, strict=True)]
 
@@ -94,11 +105,23 @@ class Batch:
                 async with self._restarting:
                     self.kills += 1
                     self._is_kill_wanted = False
+                    await self._fixture.process.kill()
+                    await self._note_open_items()
                     await self._fixture.restart()
         raise Failure("the driver has exited by itself")
 
+    async def _note_open_items(self) -> None:
+        killed_at = datetime.now(UTC)
+        if self._mailers:
+            records = await open_records(self._fixture, "in_progress")
+            records += await open_records(self._fixture, "indeterminate")
+            for mailer in self._mailers:
+                mailer.note_kill(records, killed_at)
+
     async def _end_faults(self) -> None:
         while not all(world.history.answers for world in self._worlds.values()):
+            await asyncio.sleep(POLL_S)
+        while self.kills < self._kills_max and any(mailer.awaits_a_kill for mailer in self._mailers):
             await asyncio.sleep(POLL_S)
         await asyncio.sleep(FAULTS_LINGER_S)
         self._fixture.relay.loss = self._kills_max = 0
@@ -113,6 +136,9 @@ class Batch:
         while True:
             await asyncio.sleep(2 * POLL_S)
             await settle_held_steps(self._fixture, self._worlds)
+            held = await open_records(self._fixture, "indeterminate") if self._mailers else []
+            for mailer in self._mailers:
+                await mailer.settle(held)
 
     def _judge(self, world: World) -> Finding | None:
         if unknown := [act for act in world.transactions if not act.is_effect]:

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import textwrap
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from itertools import batched
 
 from runner.waiting import WAIT_S, Failure
 
@@ -14,10 +15,12 @@ from .batch import Batch
 from .fixture import Fixture
 from .generator import smaller
 from .judge import Finding
+from .mailer import Mailer
+from .mailings import Mailing
 from .model import Case
 from .world import World
 
-BATCH_CASES_MAX = 80
+BATCH_CASES_MAX, BATCH_MAILINGS_MAX = 80, 14
 TRACE_LINES_SHOWN = 50
 SUMMARY_CHARACTERS = 400
 
@@ -34,6 +37,11 @@ def summarize_failures() -> None:
     """Repeats each failure in one line, so that the end of a log shows it."""
     for failure in _failures:
         print(f"FAILED   {failure}", flush=True)
+
+
+def _batches(cases: list[Case | Mailing]) -> Iterator[tuple[Case | Mailing, ...]]:
+    are_mailings = all(isinstance(one, Mailing) for one in cases)
+    return batched(cases, BATCH_MAILINGS_MAX if are_mailings else BATCH_CASES_MAX, strict=False)
 
 
 class Suite:
@@ -102,11 +110,15 @@ class Suite:
         report("failed" if wrong else "passed", summary, f"{held} held by a rollback")
         return not wrong
 
-    async def run_cases(self, cases: list[Case], reduces: bool) -> bool:
+    async def run_cases(self, cases: list[Case | Mailing], reduces: bool) -> bool:
         failed = 0
-        for at in range(0, len(cases), BATCH_CASES_MAX):
-            for world, finding in await self._failures(cases[at : at + BATCH_CASES_MAX]):
-                failed += 1
+        for some in _batches(cases):
+            mailings = [one for one in some if isinstance(one, Mailing)]
+            worlds, mailers = await self._failures([one for one in some if isinstance(one, Case)], mailings)
+            failed += len(worlds) + len(mailers)
+            for mailer, finding in mailers:
+                self._report(mailer.mailing, mailer.trace, finding)
+            for world, finding in worlds:
                 self._show(*(await self._reduce(world, finding) if reduces else (world, finding)))
         self._counts["lost answers"] = self._fixture.relay.lost
         counts = ", ".join(f"{count} {what}" for what, count in self._counts.items())
@@ -114,10 +126,12 @@ class Suite:
         report("failed" if failed else "passed", summary, counts)
         return not failed
 
-    async def _failures(self, cases: list[Case]) -> list[tuple[World, Finding]]:
+    async def _failures(
+        self, cases: list[Case], mailings: Sequence[Mailing] = ()
+    ) -> tuple[list[tuple[World, Finding]], list[tuple[Mailer, Finding]]]:
         if self._needs_restart:
             await self._fixture.restart()
-        results = await (batch := Batch(self._fixture, cases, self._wait_s)).run()
+        results = await (batch := Batch(self._fixture, cases, self._wait_s, mailings)).run()
         self._needs_restart = batch.needs_restart
         for history in (world.history for world, _ in results):
             self._counts["attempts"] += len(history.attempts)
@@ -130,17 +144,24 @@ class Suite:
             is_abandoned = not history.case.caller_retries and history.answers[0].result in ("pending", "lost")
             self._counts["finished without a caller"] += is_abandoned and history.state == "completed"
         self._counts["kills"] += batch.kills
-        return [(world, finding) for world, finding in results if finding]
+        for mailer, _ in batch.mailed:
+            self._counts["tries of items"] += len(mailer.sending.tries)
+            self._counts["items left open by kills"] += sum(len(ids) for _, ids in mailer.sending.kills)
+            self._counts["verdicts on items"] += mailer.verdicts
+        worlds = [(world, finding) for world, finding in results if finding]
+        return worlds, [(mailer, finding) for mailer, finding in batch.mailed if finding]
 
     async def _reduce(self, world: World, finding: Finding) -> tuple[World, Finding]:
         while True:
-            failures = await self._failures(list(dict.fromkeys(smaller(world.history.case))))
+            failures, _ = await self._failures(list(dict.fromkeys(smaller(world.history.case))))
             if not (alike := [one for one in failures if one[1].rule == finding.rule]):
                 return world, finding
             world, finding = min(alike, key=lambda one: len(repr(one[0].history.case)))
 
     def _show(self, world: World, finding: Finding) -> None:
-        case, trace = world.history.case, world.trace
+        self._report(world.history.case, world.trace, finding)
+
+    def _report(self, case: Case | Mailing, trace: list[str], finding: Finding) -> None:
         if len(trace) > TRACE_LINES_SHOWN:
             trace = [*trace[: TRACE_LINES_SHOWN - 5], "…", *trace[-5:]]
         driver, form = self._fixture.name, case.form
