@@ -70,7 +70,7 @@ impl Investigate {
 #[command(group = ArgGroup::new("verdict"),
     group = ArgGroup::new("file_options").args(dry_run::NEED_FILE).multiple(true).requires("file")
         .conflicts_with_all(["operation", "apply"]),
-    override_usage = "semel resolve [OPTIONS] --evidence <TEXT> <--completed <FILE|->|--no-effect|--unknown> <OP> <KEY>
+    override_usage = "semel resolve [OPTIONS] --evidence <TEXT> <--completed [FILE|-]|--no-effect|--unknown> <OP> <KEY>
        semel resolve [OPTIONS] --evidence <TEXT> <OP> <KEY> --declined [JSON]
        semel resolve [OPTIONS] --evidence <TEXT> <VERDICT> <LABEL> [--step <NAME>]
        semel resolve [OPTIONS] --evidence <TEXT> --file <CSV>
@@ -80,6 +80,8 @@ impl Investigate {
       --evidence 'the carrier lists it'
   semel resolve order=1234 --step ship --completed shipment.json --correct \\
       --evidence 'the tracking number was missing'
+  semel resolve newsletter 2030-01 --step mail/7 --completed \\
+      --evidence 'the provider lists it'
   semel resolve charge order-7 --completed receipt.json --status 201 \\
       --evidence 'provider ledger, line 7'
   semel resolve charge order-7 --no-effect \\
@@ -112,10 +114,10 @@ pub(super) struct Resolve {
     #[arg(long)]
     principal: Option<String>,
     /// The effect happened. Takes the outcome's body from a file, or from standard input with -. With --file,
-    /// {{COLUMN}} in the body or a header stands for the row's value.
+    /// {{COLUMN}} in the body or a header stands for the row's value. An item has no result, so it needs no file.
     #[arg(long, value_name = "FILE|-", group = "verdict")]
-    completed: Option<String>,
-    /// For a step or a durable function: it was refused for good, as a card is declined. The code gets `Declined` with
+    completed: Option<Option<String>>,
+    /// For a step, an item or a durable function: it was refused for good, as a card is declined. The code gets `Declined` with
     /// this JSON as its data, or with null.
     #[arg(long, value_name = "JSON", group = "verdict", num_args = 0..=1, default_missing_value = "null", value_parser = json_text,
         conflicts_with_all = ["file", "check_again_at", "basis", "status", "content_type", "header", "valid_until"])]
@@ -192,6 +194,11 @@ impl Resolve {
                 subject::arguments(record)
             )));
         }
+        if self.completed == Some(None) && !requests::is_item(record) {
+            return Err(Failure::Usage(
+                "--completed needs a file with the result, or - for standard input; only an item needs none".into(),
+            ));
+        }
         Ok(())
     }
 
@@ -209,7 +216,7 @@ impl Resolve {
         members.text("version", version);
         match &self.completed {
             Some(path) => {
-                let body = read_input(path)?;
+                let body = path.as_deref().map_or_else(|| Ok(b"null".to_vec()), read_input)?;
                 if self.step.is_some() && body.is_empty() {
                     return Err(Failure::Usage(
                         "the result is empty; give what the step returned as JSON, or null if it returns nothing"
@@ -251,7 +258,7 @@ impl Resolve {
         let (node, mut record) = (Node::of(&self.connection)?, self.record()?);
         let mut request = None;
         let version = match self.version {
-            Some(version) if self.key.is_some() => version.to_string(),
+            Some(version) if self.key.is_some() && self.completed != Some(None) => version.to_string(),
             given => {
                 let found = node.post("/v1/get", &Members::of(&record).json(), 0)?.json;
                 self.check(&node, &found)?;

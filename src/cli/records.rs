@@ -352,6 +352,9 @@ impl Get {
     }
 }
 
+/// The most pages that `list` reads in search of other records than the items of calls that it shows.
+const ITEM_PAGES_MAX: usize = 100;
+
 /// The words of a state.
 const STATES: [&str; 4] = ["in_progress", "indeterminate", "completed", "expired"];
 
@@ -503,17 +506,27 @@ impl List {
         let mut table = Table::default();
         // A script that asks for the operation of a step or an inner call needs that record's own name.
         let is_own_row = self.records || (self.operation.is_some() && requests::is_piped());
+        let (mut records_shown, mut pages) = (0, 0);
         loop {
             let mut answer = node.post("/v1/list", &self.body(cursor.as_deref()), 0)?;
             if selection != Selection::default() {
                 narrow(&mut answer, &selection)?;
             }
             let next = answer.json.member("cursor").and_then(Json::as_str).map(str::to_owned);
+            let (records, mut has_room) = (records_of(&answer.json), false);
             if self.connection.json {
                 println!("{}", show::json(&String::from_utf8_lossy(&answer.text)));
             } else {
                 let known = table.views.len();
-                table.add(&node, records_of(&answer.json), is_own_row)?;
+                if is_own_row {
+                    table.add(&node, records, true)?;
+                } else {
+                    // A mailing's items fill many pages, and must not hide the other requests.
+                    let others = table.add_listed(&node, records)?;
+                    (records_shown, pages) = (records_shown + others, pages + 1);
+                    has_room =
+                        others < records.len() && records_shown < self.page_size as usize && pages < ITEM_PAGES_MAX;
+                }
                 // A finished step doesn't make its request a finished one.
                 let finished = self.state.as_ref().filter(|state| matches!(state.as_str(), "completed" | "expired"));
                 let is_other =
@@ -521,7 +534,7 @@ impl List {
                 table.views.extract_if(known.., is_other).for_each(drop);
             }
             // A page may be empty with a cursor: for people it is no answer.
-            let done = next.is_none() || !self.all && (!table.views.is_empty() || self.connection.json);
+            let done = next.is_none() || !self.all && !has_room && (!table.views.is_empty() || self.connection.json);
             cursor = next;
             if done {
                 break;
@@ -533,11 +546,13 @@ impl List {
             table.add(&node, &self.held_and_running(&node, &selection)?, is_own_row)?;
             table.print();
             // The summary of these reasons is the same for every request.
-            let held = table.views.iter().map(|view| (show::member(view, "record.held"), view));
+            let (undecided, others): (Vec<_>, Vec<_>) = table.views.iter().partition(|it| view::has_unknown_items(it));
+            let held = others.into_iter().map(|view| (show::member(view, "record.held"), view));
             let held = held.filter(|(held, _)| !matches!(held.as_str(), "" | "step" | "inner_call"));
             for (held, view) in held.collect::<BTreeMap<_, _>>() {
                 note(&self.connection, &format!("Held ({held}): {}", show::member(view, "summary")));
             }
+            Naming { tenant: self.tenant.as_deref(), label: None }.advise_on_unknown_items(&undecided);
         }
         if let Some(cursor) = cursor {
             note(&self.connection, &format!("More results: use --cursor {cursor} or --all"));

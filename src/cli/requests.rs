@@ -64,6 +64,11 @@ fn row_field(record: &Json) -> &'static str {
     }
 }
 
+/// Whether a record is an item of a step, and the token may see its call.
+pub(super) fn is_item(record: &Json) -> bool {
+    record.member("step_of").is_some() && record.member("step_count").is_none()
+}
+
 /// The labels that the application has chosen, as NAME=VALUE.
 pub(super) fn labels(record: &Json) -> Vec<String> {
     let Some(Json::Object(labels)) = record.member("labels") else { return Vec::new() };
@@ -75,6 +80,7 @@ pub(super) fn labels(record: &Json) -> Vec<String> {
 #[derive(Default)]
 pub(super) struct Table {
     seen: BTreeSet<String>,
+    calls_of_items: BTreeSet<String>,
     pub(super) views: Vec<Json>,
 }
 
@@ -91,6 +97,20 @@ impl Table {
         let names: Vec<_> = names.filter(|name| self.seen.insert(name.to_text())).cloned().collect();
         self.views.extend(view::all(node, &names)?);
         Ok(())
+    }
+
+    /// Adds the rows of a page of `list`, in which a call stands for those of its items that need no person. Returns how
+    /// many other records the page has.
+    pub(super) fn add_listed(&mut self, node: &Node, records: &[Json]) -> Result<usize, Failure> {
+        let (items, others): (Vec<_>, Vec<_>) =
+            records.iter().partition(|record| is_item(record) && member(record, "waits_for") != "person");
+        let count = others.len();
+        self.add(node, others, false)?;
+        let calls = items.iter().filter_map(|item| item.member("step_of"));
+        let calls: Vec<_> = calls.filter(|call| self.calls_of_items.insert(call.to_text())).cloned().collect();
+        // Only a call's own record tells whether it is inside another one.
+        self.add(node, view::all(node, &calls)?.iter().filter_map(|view| view.member("record")), false)?;
+        Ok(count)
     }
 
     /// In a terminal, the parts have titles if there are several.

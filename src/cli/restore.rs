@@ -209,6 +209,11 @@ impl Restore {
              nodes' tokens.toml has no static token that you had deleted, and run `semel doctor`: it says when to \
              run `semel cluster end-quarantine`"
         );
+        eprintln!(
+            "semel: a call that was running items, such as a mailing, waits for one decision, and `semel list \
+             --needs-person` shows it: `semel continue --unknown-items run` repeats the items that ran in the gap, and \
+             `--unknown-items hold` holds all unknown ones until you settle them"
+        );
     }
 
     fn explain_receipts(&self, gap_start: Option<Time>, is_trusted: bool) {

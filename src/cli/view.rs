@@ -39,6 +39,12 @@ pub(super) fn has_story(record: &Json) -> bool {
     ["has_steps", "step_of", "step_count"].iter().any(|name| record.member(name).is_some())
 }
 
+/// Whether a view is of a call that waits for `continue --unknown-items`, or has one inside it. That advice comes first.
+pub(super) fn has_unknown_items(view: &Json) -> bool {
+    let commands = elements(view, "advice").first().map_or(&[][..], |advice| elements(advice, "commands"));
+    commands.iter().any(|command| member(command, "text").starts_with("semel continue --unknown-items"))
+}
+
 /// How a view or an entry has ended, and how it is doing if that differs.
 fn state(entry: &Json) -> String {
     let mut words = vec![member(entry, "ending"), member(entry, "status")];
@@ -101,6 +107,16 @@ impl Naming<'_> {
         if !connection.json && !matches!(member(view, "status").as_str(), "completed" | "in_progress") {
             eprintln!("\n{}", printable(&member(view, "summary")));
             self.advice(view).concat().iter().for_each(|line| eprintln!("{}", printable(line)));
+        }
+    }
+
+    /// Says on stderr what the first of these calls waits for. They all [wait for that](has_unknown_items).
+    pub(super) fn advise_on_unknown_items(self, views: &[&Json]) {
+        let Some(view) = views.first() else { return };
+        eprintln!("\n{}", printable(&format!("{}: {}", member(view, "title"), member(view, "summary"))));
+        self.advice(view).iter().take(1).flatten().for_each(|line| eprintln!("{}", printable(line)));
+        if views.len() > 1 {
+            eprintln!("Other calls wait for this decision too. With only a function's name, it covers all its calls.");
         }
     }
 

@@ -291,7 +291,7 @@ class Scene:
         support.run(command)
         words = shlex.split(command)
         if words[1] == "resolve":
-            event = {"--completed=RESULT_FILE": "ok", "--declined=null": "declined", "--no-effect": "down"}[words[3]]
+            event = {"--completed": "ok", "--declined": "declined", "--no-effect": "down"}[words[3].partition("=")[0]]
             order.note(order.step_name(words[2].removeprefix("--step=")), event)
         elif words[1] == "continue":
             order.is_stopped = False

@@ -6,7 +6,7 @@ use semel_api::{
     service::{
         answer::Record,
         command::terms::downstream_uuid,
-        describe::{entry::Kind, view::View},
+        describe::{advice::quoted, entry::Kind, view::View},
         held::triage::Action,
         request::Verdict,
     },
@@ -54,7 +54,19 @@ impl Forms<'_> {
         let offers = |action| self.request.recovery.triage.offers(action);
         let (given, open): (Vec<_>, Vec<_>) = questions.iter().partition(|one| is_correctable(one.record));
         let (by_hand, effects): (Vec<_>, Vec<_>) = open.into_iter().partition(|one| one.record.recovery.has_steps);
+        let way_on = match self.view.steps().any(|step| step.has_conflict()) {
+            true => "Let it go on. Of different items that have one id, only the first runs.",
+            false => "Let it go on after the steps that are done.",
+        };
         html! {
+            @if offers(Action::RunItems) { div.card { (self.running_items()) } }
+            @if offers(Action::HoldItems) {
+                div.card {
+                    (self.steer(Action::HoldItems, "Hold the unknown items", html! {
+                        p { "Each unknown item is held, also those that never ran. None runs until a person has settled it, as with the provider's export." }
+                    }))
+                }
+            }
             @for question in effects.iter().filter(|one| one.is_urgent) { (self.verdict(question)) }
             @for question in given {
                 details.card.correct open[question.is_urgent || question.waiting.is_some() || self.typed_verdict(question.record).is_some()] {
@@ -63,7 +75,7 @@ impl Forms<'_> {
                 }
             }
             @if offers(Action::Continue) {
-                div.card { (self.steer(Action::Continue, "Continue", html! { p { "Let it go on after the steps that are done." } })) }
+                div.card { (self.steer(Action::Continue, "Continue", html! { p { (way_on) } })) }
             }
             @if offers(Action::SkipSteps) { div.card { (self.skipping()) } }
             @if offers(Action::Stop) {
@@ -139,6 +151,24 @@ impl Forms<'_> {
         self.steer(Action::SkipSteps, "Skip and continue", consent)
     }
 
+    fn running_items(&self) -> Html {
+        let warning = html! {
+            p { "Every unknown item runs. " strong { "Those that ran after the backup run a second time." } }
+        };
+        if self.two_person {
+            let id = &self.request.id;
+            let (tenant, principal) = (quoted(id.tenant.as_str()), id.principal.as_str());
+            let principal =
+                if principal.is_empty() { String::new() } else { format!(" --principal={}", quoted(principal)) };
+            let name = [id.operation.as_str(), id.key.as_str()].map(quoted).join(" ");
+            let command =
+                format!("semel continue --unknown-items=run --reason=TEXT --tenant={tenant}{principal} -- {name}");
+            return html! { (warning) p.hint.prose { "One person alone can't run them here. Use " code { (command) } "." } };
+        }
+        let consent = html! { (warning) label { input type="checkbox" name="may_repeat" value="1" required; " They may run twice" } };
+        self.steer(Action::RunItems, "Run the unknown items", consent)
+    }
+
     fn verdict(&self, question: &Question<'_>) -> Html {
         let (record, user) = (question.record, self.session.caller.actor(None));
         let typed = self.typed_verdict(record);
@@ -194,7 +224,7 @@ impl Forms<'_> {
         html! {
             (where_to_look(record))
             label { (typed.verdict("completed")) " " strong { "It happened." } }
-            @if question.is_optional && (request.recovery.is_durable || request.completed_at.is_some()) {
+            @if question.kind == Kind::Item || question.is_optional && (request.recovery.is_durable || request.completed_at.is_some()) {
                 // No code will read its result.
                 (hidden("result", "null"))
             } @else if is_step || record.recovery.is_durable {

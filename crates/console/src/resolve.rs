@@ -17,9 +17,9 @@ use semel_core::{
     id::{Position, RecordId, Time, Uuid},
     json::Json,
     limits,
-    refusal::Refusal,
+    refusal::{Code, Refusal},
 };
-use semel_records::data::StateWord;
+use semel_records::data::{StateWord, Steering};
 use semel_runtime::entropy;
 use sha2::{Digest, Sha256};
 
@@ -138,16 +138,29 @@ impl<C: Calls, O: Observed> Console<C, O> {
             Ok(reason) => reason,
             Err(refusal) => return self.ask_again(session, form, &id, refusal).await,
         };
-        let request = SteerRequest {
-            record,
-            reason,
-            request_id: request_id(form),
-            skip_steps: form.given("removed").is_some() && !self.two_person,
+        let steering = match form.text("decision") {
+            "stop" => Steering::Stop,
+            "continue" | "skip_steps" if form.given("removed").is_some() && !self.two_person => Steering::Skip,
+            "continue" | "skip_steps" => Steering::Continue,
+            "run_items" if self.two_person => {
+                let detail =
+                    "one person alone can't run the unknown items here; use `semel continue --unknown-items run`";
+                return Err(Refusal::new(Code::Forbidden, detail));
+            }
+            "run_items" if form.given("may_repeat").is_none() => {
+                let refusal = Refusal::invalid("to run the unknown items, tick \"They may run twice\"");
+                return self.ask_again(session, form, &id, refusal).await;
+            }
+            "run_items" => Steering::RunItems,
+            "hold_items" => Steering::HoldItems,
+            _ => {
+                return Err(Refusal::invalid("choose a decision: continue, skip_steps, run_items, hold_items or stop"));
+            }
         };
-        match form.text("decision") {
-            "stop" => self.calls.stop_request(caller, request).await?,
-            "continue" | "skip_steps" => self.calls.continue_request(caller, request).await?,
-            _ => return Err(Refusal::invalid("choose a decision: continue, skip_steps or stop")),
+        let request = SteerRequest { record, reason, request_id: request_id(form), steering };
+        match steering {
+            Steering::Stop => self.calls.stop_request(caller, request).await?,
+            _ => self.calls.continue_request(caller, request).await?,
         };
         Ok(to(&next))
     }

@@ -148,12 +148,13 @@ fn options(command: &Resolve, path: &str, written_at: Time) -> Result<Options, F
     let (many, details) = (&command.many, &command.outcome);
     // This refuses a header that is given twice.
     details.json(None)?;
-    let outcome = command.completed.as_deref().map(read_input).transpose()?.map(|body| Outcome {
-        status: details.status,
-        content_type: details.content_type.clone(),
-        headers: details.header.iter().cloned().collect(),
-        body,
-    });
+    let outcome =
+        command.completed.as_ref().and_then(Option::as_deref).map(read_input).transpose()?.map(|body| Outcome {
+            status: details.status,
+            content_type: details.content_type.clone(),
+            headers: details.header.iter().cloned().collect(),
+            body,
+        });
     Ok(Options {
         file_name: Path::new(path).file_name().unwrap_or_default().to_string_lossy().into_owned(),
         written_at,

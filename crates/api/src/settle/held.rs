@@ -167,6 +167,11 @@ impl Held {
         self.request.as_ref().map(|_| &self.id.operation)
     }
 
+    /// Whether it is an item of a known request. Nothing reads the result of one.
+    pub(super) fn is_item(&self) -> bool {
+        self.step_count == Some(ITEM_COUNT)
+    }
+
     /// S14: why it takes no verdict from a file now.
     pub(super) fn obstacle(&self) -> Option<Left> {
         let why = if self.has_steps { Left::Steps } else { Left::NotOffered };

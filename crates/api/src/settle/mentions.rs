@@ -31,9 +31,16 @@ fn words(source: &Source, record: &Held) -> Vec<String> {
         words.extend(source.names(record).iter().map(|name| cell::word(name)).filter(|word| !word.is_empty()));
     }
     // Where the provider goes by another name, a short key is in the file only by chance.
-    let keys = [&record.id].into_iter().chain(&record.request).map(|id| cell::word(id.key.as_str()));
+    let request = record.request.as_ref().filter(|_| !is_item_by_id(source, record));
+    let keys = [&record.id].into_iter().chain(request).map(|id| cell::word(id.key.as_str()));
     words.extend(keys.filter(|word| word.len() >= DISTINCTIVE_BYTES));
     words
+}
+
+/// The row of another item says nothing about such a one. It may have their call's key, and among thousands of ids most
+/// are a part of some other id, time or number.
+fn is_item_by_id(source: &Source, record: &Held) -> bool {
+    record.is_item() && source.names_by_id(record)
 }
 
 /// For each record, a line that may name it. `with_record` are the lines that match a record which is not held.
@@ -54,7 +61,8 @@ pub(super) fn find(
     };
     let whole = |record: &Held| {
         let tails = downstream_words(record).map(|word| tail(&word, DOWNSTREAM_TAIL_CHARS));
-        words(source, record).into_iter().chain(tails).collect()
+        let names = if is_item_by_id(source, record) { Vec::new() } else { words(source, record) };
+        names.into_iter().chain(tails).collect()
     };
     let ends = |record: &Held| {
         let all = words(source, record).into_iter().chain(downstream_words(record));

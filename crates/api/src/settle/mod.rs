@@ -11,7 +11,7 @@
 //! - S3 absence from a file counts only if the file has as many rows as the provider says, and lists another request of
 //!   the same operation, service and provider, and for a step, of the same route or function
 //! - S4 absence never settles a request with steps, one that may have run under another name, or one that lacks the label
-//! - S5 a completed record replays only an outcome that the user gave
+//! - S5 a completed record replays only an outcome that the user gave. An item needs none
 //! - S6 a verdict names the version that was planned, so it fails if the record has changed since
 //! - S7 absence counts only if the file starts no later than the first moment at which the request could have been sent
 //! - S8 a step or an item goes by its request's key and labels only where they can't mean another one
@@ -20,7 +20,7 @@
 //! - S11 a success completes a record only if nothing in the file reverses or contradicts it
 //! - S12 an ignored row completes nothing and needs no reference, but a record that it names is not freed
 //! - S13 absence counts only if the letters and digits of the record's name are in no row, and neither end of them is in a
-//!   row that matches no record
+//!   row that matches no record. An item's id counts only in such a row
 //! - S14 a plan has only verdicts that their records offer, and none that another of its verdicts could get refused
 //! - S15 absence counts only if every row that ran matches a record, is recorded as lost, or is ignored
 

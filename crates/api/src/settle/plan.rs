@@ -519,9 +519,9 @@ impl<'a> Planner<'a> {
             self.conclusive_at = self.conclusive_at.max(Some(record.since));
             return Ok(Decision::Left(Left::TooEarly));
         }
-        self.lacks_outcome |= is_export && source.options.outcome.is_none();
+        self.lacks_outcome |= is_export && source.options.outcome.is_none() && !record.is_item();
         let is_step = record.step_count.is_some();
-        let (outcome, is_templated) = source.outcome(row, is_step)?;
+        let (outcome, is_templated) = source.outcome(row, record)?;
         // Only a record whose result a durable function reads can be declined.
         let is_durable = record.actions.contains(&Action::Declined);
         if is_durable && Json::parse(&outcome.body).is_err() || is_step && !outcome.suits_step() {

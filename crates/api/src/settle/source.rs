@@ -6,7 +6,7 @@ use semel_core::id::{Operation, Position, Time, hex};
 use sha2::{Digest, Sha256};
 
 use super::{
-    Error, Outcome, Selection, cell, fail,
+    Error, Held, Outcome, Selection, cell, fail,
     kinds::{Kinds, Ran},
     parse_time,
     table::{Row, Table},
@@ -207,16 +207,19 @@ impl Source {
     }
 
     /// The row's outcome, and whether it comes from the template.
-    pub(super) fn outcome(&self, row: &Row, is_step: bool) -> Result<(Outcome, bool), Error> {
+    pub(super) fn outcome(&self, row: &Row, record: &Held) -> Result<(Outcome, bool), Error> {
         let columns = self.verdicts.as_ref().map_or([None; 3], |verdicts| verdicts.outcome);
         let [status, content_type, _] = columns.map(|column| row.value(column));
         let body = columns[2].map_or("", |column| row.raw(column).trim_start_matches(' '));
         if status.is_empty() && content_type.is_empty() && body.trim().is_empty() {
+            if record.is_item() && self.options.outcome.as_ref().is_none_or(|outcome| outcome.body.is_empty()) {
+                return Ok((Outcome { status: 200, body: b"null".to_vec(), ..Outcome::default() }, false));
+            }
             let missing = || Error("fill in outcome_body, or give an outcome for all rows (--completed)".into());
             return Ok((self.options.outcome.as_ref().ok_or_else(missing)?.filled(&self.table, row)?, true));
         }
         // Nothing reads the status of a step.
-        let status = if status.is_empty() && is_step { "200" } else { status };
+        let status = if status.is_empty() && record.step_count.is_some() { "200" } else { status };
         // Data frames write the numbers of a column with gaps as 201.0.
         let Ok(status) = status.trim_end_matches(".0").parse() else {
             return fail(format!("outcome_status must be a whole number such as 201, not {}", cell::quoted(status)));

@@ -8,7 +8,7 @@ use semel_api::{
     },
 };
 use semel_core::limits::*;
-use semel_records::data::{KEPT_REQUEST_BYTES_MAX, SERVICE_BYTES_MAX, SERVICES_MAX, WAIT_MS_MAX};
+use semel_records::data::{ITEMS_LIMIT_MAX, KEPT_REQUEST_BYTES_MAX, SERVICE_BYTES_MAX, SERVICES_MAX, WAIT_MS_MAX};
 use serde_json::{Value, json};
 
 fn text(min: usize, max: usize) -> Value {
@@ -64,6 +64,9 @@ pub(crate) fn field(message: &str, name: &str) -> Value {
         ("SteerRequest", "reason") => {
             json!({"minLength": 1, "maxLength": STATEMENT_BYTES_MAX, "pattern": r"[^\s\x85]"})
         }
+        ("SteerRequest", "unknown_items") => json!({"enum": ["run", "hold", null]}),
+        ("ItemOf", "limit") => range(1, ITEMS_LIMIT_MAX),
+        ("StepOf", "finished_after") => json!({"pattern": "^([0-9a-fA-F]{32})?$"}),
         ("RevokeTokenRequest", "reason") => text(1, STATEMENT_BYTES_MAX),
         (_, "reason" | "note") => text(0, STATEMENT_BYTES_MAX),
         (_, "evidence") => text(1, STATEMENT_BYTES_MAX),
@@ -139,7 +142,10 @@ pub(crate) fn message(name: &str) -> Value {
         "StepRead" => json!({"required": ["record", "fingerprints", "outcome"]}),
         "StepResult" => json!({"required": ["record", "fence", "outcome"]}),
         "DueRequest" => json!({"required": ["operations"]}),
-        "SteerRequest" => json!({"required": ["record", "reason"]}),
+        "SteerRequest" => json!({"required": ["record", "reason"], "anyOf": [
+            {"properties": {"unknown_items": unset}},
+            {"properties": {"skip_steps": {"enum": [false, null]}}},
+        ]}),
         "ResultRequest" => json!({"required": ["record"]}),
         "WakeRequest" => json!({
             "anyOf": [

@@ -16,6 +16,11 @@ use crate::{
 /// The most pieces of advice in one view.
 const ADVICE_MAX: usize = 8;
 
+/// Why a call that has [unknown items](crate::service::held::triage::Triage::has_unknown_items) needs a person.
+pub(super) const UNKNOWN_ITEMS: &str = "A restore may have lost which of its items ran after the backup, so it starts \
+    no more of them until you decide. If you run the unknown items, those that ran in the gap run a second time. If \
+    you hold them, none runs until a person has settled it, as from the provider's export.";
+
 /// One thing to do.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Advice {
@@ -96,15 +101,18 @@ pub(super) fn of(entries: &[Entry], caller: &Caller) -> Vec<Advice> {
     let subject = &entries[0];
     let items = entries.iter().filter(|step| step.held_items > 0 && may(Method::List)).map(held_items);
     let questions = entries.iter().filter(|entry| entry.is_in_question).map(|entry| question(entry, caller));
+    // One such decision may cover every held item, so it comes before them.
+    let mut first: Vec<_> = unknown_items(entries).collect();
     let mut decisions: Vec<_> =
         questions.chain(corrections(entries)).chain(continuations(entries)).chain(last_resorts(entries)).collect();
-    if !may(Method::Resolve) && !decisions.is_empty() {
+    if !may(Method::Resolve) && first.len() + decisions.len() > 0 {
+        first.clear();
         decisions = vec![Advice {
             is_warning: true,
             ..text("Settling it takes a token with the `reconcile` permission.".to_owned())
         }];
     }
-    let mut all: Vec<_> = items.chain(decisions).take(ADVICE_MAX).collect();
+    let mut all: Vec<_> = first.into_iter().chain(items).chain(decisions).take(ADVICE_MAX).collect();
     if subject.status == Status::Waiting && subject.kind == Kind::Request && may(Method::Wake) {
         let wake = command("Look again now", "semel wake".to_owned(), &subject.record.id);
         all.push(Advice { commands: vec![wake], ..Advice::default() });
@@ -155,7 +163,8 @@ fn question(entry: &Entry, caller: &Caller) -> Advice {
         && !entry.record.recovery.is_durable
         && route(entry.record.id.operation.as_str()).is_some();
     let response = if is_route { " --status=STATUS --content-type=TYPE" } else { "" };
-    let mut commands = vec![verdict(entry, done, &format!("--completed=RESULT_FILE{response}"))];
+    let result = if entry.kind == Kind::Item { "" } else { "=RESULT_FILE" };
+    let mut commands = vec![verdict(entry, done, &format!("--completed{result}{response}"))];
     if triage.offers(Action::NoEffect) && !entry.is_read() {
         commands.push(verdict(entry, "It didn't", "--no-effect"));
     }
@@ -188,12 +197,28 @@ fn corrections(entries: &[Entry]) -> impl Iterator<Item = Advice> {
     })
 }
 
+/// R79: the two ways on for a call whose items a restore may have lost.
+fn unknown_items(entries: &[Entry]) -> impl Iterator<Item = Advice> {
+    entries.iter().filter(|call| call.record.recovery.triage.has_unknown_items()).map(|call| {
+        let choice = |meaning, word| {
+            command(meaning, format!("semel continue --unknown-items={word} --reason=TEXT"), &call.record.id)
+        };
+        Advice {
+            text: if call.depth > 0 { format!("For {}:", call.phrase()) } else { String::new() },
+            commands: vec![choice("Risk repeats", "run"), choice("Settle each", "hold")],
+            is_warning: false,
+        }
+    })
+}
+
 /// Lets the held calls go on. Continuing a stopped call continues those inside it.
 fn continuations(entries: &[Entry]) -> impl Iterator<Item = Advice> {
     let is_stopped = entries[0].status == Status::Stopped;
     let calls = entries.iter().filter(move |call| call.depth == 0 || !(is_stopped && call.status == Status::Stopped));
-    calls.filter(|call| call.record.recovery.triage.offers(Action::Continue)).map(|call| {
+    calls.filter(|call| call.record.recovery.triage.offers(Action::Continue)).map(move |call| {
+        let has_conflict = |step: &Entry| step.has_conflict() && step.request.as_ref() == Some(&call.record.id);
         let meaning = match call.record.recovery.held {
+            Some("step") if entries.iter().any(has_conflict) => "Go on without the items that repeat an id",
             Some("restored") => "It is not new",
             Some("step") if call.record.completed_at.is_some() => "It is still wanted, and nothing has undone it",
             _ => "Let it go on",
@@ -208,9 +233,14 @@ fn continuations(entries: &[Entry]) -> impl Iterator<Item = Advice> {
 }
 
 /// R69: a person can decline the step of a stopped or overdue call, so that its function undoes the earlier ones.
+/// R95: the same goes for an item that was released, at any time.
 fn last_resorts(entries: &[Entry]) -> impl Iterator<Item = Advice> {
     let is_given_up = matches!(entries[0].record.recovery.held, Some("stopped" | "overdue"));
-    let steps = entries.iter().filter(move |step| is_given_up && step.kind == Kind::Step && !step.is_in_question);
+    let steps = entries.iter().filter(move |step| match step.kind {
+        Kind::Step => is_given_up && !step.is_in_question,
+        Kind::Item => step.status == Status::OnHold,
+        Kind::Request | Kind::InnerCall => false,
+    });
     let can_decline = |step: &&Entry| {
         let (record, recovery) = (&step.record, &step.record.recovery);
         let is_free = recovery.triage.no_effect_at.is_none() && record.investigation.is_none();

@@ -194,6 +194,7 @@ impl Entry {
             is_optional: false,
             is_in_question: status.group() == Group::Held
                 && !record.recovery.has_steps
+                && !has_conflict(&record)
                 && record.recovery.triage.offers(Action::Completed),
             held_items: 0,
             history: Vec::new(),
@@ -234,6 +235,11 @@ impl Entry {
     /// Whether it needs a person.
     pub fn is_held(&self) -> bool {
         self.status.group() == Group::Held
+    }
+
+    /// R96: whether it is a step that has met different items with one id.
+    pub fn has_conflict(&self) -> bool {
+        has_conflict(&self.record)
     }
 
     /// Whether it is a step that may run any number of times, so that nobody need know whether it has.
@@ -282,6 +288,11 @@ impl Entry {
         });
         [counts, reason].into_iter().flatten().reduce(|counts, reason| format!("{counts}. {reason}"))
     }
+}
+
+/// A step with items asks for a person for no other reason. The answer is `continue`, and not a verdict.
+fn has_conflict(step: &Record) -> bool {
+    step.recovery.has_asked && step.recovery.items.is_some()
 }
 
 /// Explains the store's code for why a record is open. An owner's own text stays as it is.

@@ -67,6 +67,12 @@ impl View {
                 _ => {}
             }
         }
+        // R79: the decision on a call's unknown items covers those that were running at the backup.
+        let undecided = entries.iter().filter(|call| call.record.recovery.triage.has_unknown_items());
+        let undecided: Vec<_> = undecided.map(|call| Some(call.record.id.clone())).collect();
+        for item in entries.iter_mut().filter(|it| it.kind == Kind::Item && undecided.contains(&it.request)) {
+            item.is_in_question &= item.record.reason.as_ref().is_none_or(|reason| reason.0 != "restored");
+        }
         let advice = advice::of(&entries, caller);
         Self { entries, outer, advice, may_read: caller.permit(Method::GetOutcome).is_ok() }
     }
@@ -140,9 +146,11 @@ impl View {
         let words = |text: &str| Some((text.to_owned(), None));
         let from = |who: &str| Some((format!("{who} from"), runs_at));
         match status {
+            _ if recovery.triage.has_unknown_items() => words("run or hold its unknown items"),
             _ if let Some(held) = recovery.held.filter(|held| !matches!(*held, "step" | "inner_call")) => {
                 words(&format!("held: {held}"))
             }
+            _ if self.focus().has_conflict() => words("continue"),
             _ if recovery.held == Some("step") || self.focus().depth > 0 => words("resolve a step"),
             _ if recovery.triage.fails_after_verdict => words("correct a verdict"),
             Status::NeedsPerson if let Some(count) = recovery.lapses.filter(|count| *count >= LAPSES_LISTED) => {
@@ -227,6 +235,12 @@ impl View {
     /// The same for one held entry, unless that is held only for what is inside it, or for lack of a retry.
     fn cause(&self, entry: &Entry) -> Option<String> {
         let (Record { recovery, reason, .. }, it) = (&entry.record, entry.phrase());
+        if recovery.triage.has_unknown_items() {
+            // The decision ends a stop too, which whoever takes it must know.
+            let other = recovery.held.filter(|held| matches!(*held, "stopped" | "contradicted"));
+            let other = other.and_then(advice::way_out).map(|text| format!("{text} ")).unwrap_or_default();
+            return Some(other + advice::UNKNOWN_ITEMS);
+        }
         if recovery.has_steps {
             let held = match recovery.held {
                 None | Some("code" | "overdue") if recovery.triage.fails_after_verdict => "verdict",

@@ -15,7 +15,7 @@ use semel_records::{
         State,
         call::{attempts, correction, held, links, steps},
         key::{in_flight::owner_may_act_ms, read, repeat},
-        restore::other_names,
+        restore::{lost_items, other_names},
     },
 };
 
@@ -70,6 +70,10 @@ pub enum Action {
     Continue,
     /// Let it go on without the steps that its code no longer reaches.
     SkipSteps,
+    /// Let it go on, and run the items that a restore may have lost.
+    RunItems,
+    /// Let it go on, and hold each of those items.
+    HoldItems,
     /// Hold the call.
     Stop,
 }
@@ -84,6 +88,8 @@ impl Action {
             Self::Correct => "correct",
             Self::Continue => "continue",
             Self::SkipSteps => "skip_steps",
+            Self::RunItems => "run_items",
+            Self::HoldItems => "hold_items",
             Self::Stop => "stop",
         }
     }
@@ -128,6 +134,11 @@ impl Triage {
     /// Whether this action will work now.
     pub fn offers(&self, action: Action) -> bool {
         self.actions.contains(&action)
+    }
+
+    /// R79: whether it is a call that waits to be told what becomes of the items that a restore may have lost.
+    pub fn has_unknown_items(&self) -> bool {
+        self.offers(Action::HoldItems)
     }
 }
 
@@ -385,13 +396,15 @@ impl<S: State> Subject<'_, S> {
             return;
         }
         let (held, is_stopped) = (self.held(), terms.function.as_ref().map(|call| call.is_stopped));
-        if is_stopped == Some(true)
+        let skips = held == Some(Held::Diverged) || !terms.path.diverged.is_empty();
+        if !skips && lost_items::awaits_decision(self.state, self.head) {
+            actions.extend([Action::RunItems, Action::HoldItems]);
+        } else if is_stopped == Some(true)
             || terms.all_steps().any(|step| self.could_run_again(step))
             || held::awaits_optional_steps(self.state, self.record, self.head, self.now)
             || matches!(held, Some(Held::Diverged | Held::Overdue | Held::Restored | Held::Code))
             || (held.is_none() && self.keeps_lapsing())
         {
-            let skips = held == Some(Held::Diverged) || !terms.path.diverged.is_empty();
             actions.push(if skips { Action::SkipSteps } else { Action::Continue });
         }
         if is_stopped == Some(false) {
