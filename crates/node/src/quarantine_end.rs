@@ -66,9 +66,8 @@ pub(super) async fn end(consensus: &Consensus, actor: &str, is_all_recorded: boo
 /// once the day is over.
 pub(super) fn still_held(state: &impl State, now: Time) -> Option<String> {
     let gap = Gap::ended(state)?;
-    // R94: a stop moves both times.
-    let stopped_ms = state.globals().stops.since(gap.end);
-    let [since, until] = [gap.new_after.unwrap_or(gap.end), gap.retried_until()].map(|at| at.plus_ms(stopped_ms));
+    let [since, until] =
+        [gap.new_after.unwrap_or(gap.end), gap.retried_until()].map(|at| gap.lengthened(state.globals(), at));
     if now >= until {
         return None;
     }

@@ -262,7 +262,10 @@ impl Head {
 
     /// R69 and R95: the released attempt at a step of an open call, or at an item.
     pub(crate) fn released_step(&self) -> Option<&Freed> {
-        self.kept_attempt().filter(|_| matches!(self.stored, Stored::Trace { released: Some(_), .. }))
+        self.kept_attempt().filter(|freed| match self.stored {
+            Stored::Trace { released, .. } if freed.terms.item().is_some() => released.is_some(),
+            _ => matches!(self.stored, Stored::Trace { until: WHILE_OPEN, .. }),
+        })
     }
 
     /// R40: the attempt that a verdict has freed.

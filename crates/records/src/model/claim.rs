@@ -344,6 +344,9 @@ impl Model {
             ClaimOptions { on_failure: Some(OnFailure::Retry), has_steps: true, service, ..Default::default() };
         let declared = self.declared(claim, &options, claim.record.operation).expect("retry needs no settings");
         self.records.retain(|of, old| *of != claim.record || !old.is_over(self.now));
+        if let Some((_, Record { grant, .. })) = self.read(&claim.record) {
+            self.end_steps(&grant.clone(), self.now);
+        }
         self.grant(claim, &options, declared, Start::Lost);
         let grant = &mut self.records.get_mut(&claim.record).expect("it was just stored").grant;
         grant.is_inferred = true;

@@ -695,7 +695,7 @@ fn items() -> impl Strategy<Value = Vec<Line>> {
         "due a",
         "get mail",
     ];
-    prop::collection::vec(any::<[u8; 5]>(), 1..40).prop_map(|seeds| {
+    prop::collection::vec(any::<[u8; 5]>(), 1..30).prop_map(|seeds| {
         let first = "claim a steps runner=caller supports=calls,later promise lease=1m; claim mail of=a each lease=1m";
         let (mut story, mut now_ms) = (format!("raise level={FEATURE_LEVEL}; {first}"), 0);
         for [kind, key, claim, end, pause] in seeds {

@@ -55,6 +55,11 @@ impl Gap {
         self.end.plus_s(RETRIED_FOR_S)
     }
 
+    /// R94: the end of a hold after this gap, moved by the time for which the cluster has been stopped since.
+    pub fn lengthened(self, globals: &Globals, until: Time) -> Time {
+        until.plus_ms(globals.stops.since(self.end))
+    }
+
     fn of_quarantine(state: &impl State, quarantine: Quarantine) -> Self {
         let globals = state.globals();
         let end = quarantine.gap_end.unwrap_or(quarantine.since);
@@ -93,8 +98,7 @@ pub(crate) fn gap_for(state: &impl State, request: &Request<'_>, head: Option<&H
     let windows = request.options.identities.all.iter().filter_map(|identity| identity.window_s);
     let window_s = windows.max().filter(|_| Feature::OtherNames.is_on(globals)).unwrap_or(0);
     let is_new = created_at.zip(gap.new_after).is_some_and(|(at, after)| after.plus_s(window_s) < at && at <= latest);
-    // R94
-    let lengthened = |end: Time| end.plus_ms(globals.stops.since(gap.end));
+    let lengthened = |until| gap.lengthened(globals, until);
     let may_be_duplicate = window_s > 0 && gap.new_after.is_some_and(|after| now <= lengthened(after.plus_s(window_s)));
     let is_held = globals.quarantine.is_some()
         || (may_be_duplicate && !planted!(DuplicateAfterQuarantine))
