@@ -114,6 +114,13 @@ func (c *Client) claim(ctx context.Context, request *claimRequest, wait time.Dur
 	}
 }
 
+// admit comes before a claim in a batch. It sends the key's queued reports, with retries, and enforces the queue's limits.
+func (c *Client) admit(ctx context.Context, id RecordID) error {
+	return storeError(transport.Retry(ctx, time.Now().Add(c.store.Timeout), func() *transport.Error {
+		return c.store.Reports.Admit(ctx, attempt.Name(id), min(transport.AttemptTimeout, c.store.Timeout))
+	}))
+}
+
 // postClaim makes one attempt. An unstaged claim whose grant nobody hears of becomes indeterminate, so it is not
 // canceled on its way, and its repeats are staged unless it is a step. The store stages a durable call by itself.
 func (c *Client) postClaim(ctx context.Context, timeout time.Duration, request *claimRequest, answer *claimAnswer) *transport.Error {

@@ -306,7 +306,7 @@ var activityReasons = map[Activity]string{
 // answered adds to a pending call's error what the store has said, and words it accordingly.
 func (e *Error) answered(isAccepted bool, call openCall) *Error {
 	waits := call.Waiting
-	e.held, e.waiting = cmp.Or(call.Held, e.held), waits
+	e.held, e.waiting, e.stepItems = cmp.Or(call.Held, e.held), waits, call.StepItems
 	e.isAccepted = isAccepted || call.Accepted || e.held != "" || !waits.Until.IsZero()
 	switch {
 	case e.held != "":

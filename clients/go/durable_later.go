@@ -25,7 +25,9 @@ const (
 // after the delay, which may be up to 28 days, or after [Client.Wake].
 //
 // Return it from the function of [Retry] or [Resend], or from a [Check]. In [Once] it means "sent, outcome unknown", and
-// needs a check. The caller gets [CodePending] with the data, which may be nil or up to 16 KiB of JSON; see [PendingData].
+// needs a check. The source of [Each] yields it to pause.
+//
+// The caller gets [CodePending] with the data, which may be nil or up to 16 KiB of JSON; see [PendingData].
 func Later(delay time.Duration, data any) error {
 	text, err := jsonvalue.Marshal(data)
 	switch {

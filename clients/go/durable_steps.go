@@ -328,7 +328,7 @@ func (a *durableAttempt) ended(l *lane, err error) {
 		}
 	case err == errPaused:
 		ending, event = protocol.Paused, "failed"
-	case l.kind == protocol.Each:
+	case l.kind == protocol.Each && ErrorCode(err) != CodeNeedsPerson:
 		ending, event, l.err = protocol.Error, "failed", err
 	case ErrorCode(err) == CodeNeedsPerson:
 		ending, event, l.err = protocol.NeedsPerson, "failed", NeedsPerson(details(err).Reason)

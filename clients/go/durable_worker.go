@@ -122,6 +122,7 @@ func (w *worker) noteChange() {
 type room struct {
 	functions map[string]*function // by each name
 	isForAll  bool
+	isIdle    bool
 	freeSlots int
 	at        time.Time
 	changed   <-chan struct{}
@@ -130,7 +131,8 @@ type room struct {
 func (w *worker) room() room {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	r := room{functions: maps.Clone(w.functions), freeSlots: w.slots.Free(), at: time.Now(), changed: w.changed}
+	now := time.Now()
+	r := room{functions: maps.Clone(w.functions), isIdle: w.slots.IsIdle(), freeSlots: w.slots.Free(now), at: now, changed: w.changed}
 	maps.DeleteFunc(r.functions, func(_ string, f *function) bool { return !w.slots.IsOpenTo(f, w.count == 1, r.at) })
 	r.isForAll = len(r.functions) == len(w.functions)
 	return r
@@ -149,6 +151,8 @@ func (r room) rest(ctx context.Context, age time.Duration) bool {
 
 // StartWorker finishes interrupted calls of the client's durable functions in the background, 8 at a time, until
 // [Client.Close]. It also deletes old receipts. Start it in any number of processes. The token needs the permission finish.
+//
+// A call stops counting toward the 8 one second after it has begun a step of [Each]. That holds for up to 64 calls.
 func (c *Client) StartWorker() {
 	if !c.worker.isStarted.Swap(true) {
 		go c.work(c.worker.ctx)
@@ -209,7 +213,7 @@ func (c *Client) FinishDue(ctx context.Context) (finished int, err error) {
 			fruitless = maxFruitlessAnswers
 		case hasStarted:
 			fruitless = 0
-		case r.freeSlots < slots.Count && err == nil: // Calls may be waiting for those slots.
+		case !r.isIdle && err == nil: // Calls may be waiting for the running ones.
 			r.rest(ctx, workerRest)
 		default:
 			fruitless++
@@ -339,6 +343,19 @@ func (f *function) resume(stop context.Context, due recordAnswer, p *pass) (isGr
 		client.worker.noteChange()
 	})
 	return true, nil
+}
+
+// stepAside frees the slot of a call that has begun a step with items, after a moment.
+func (w *worker) stepAside(name RecordID) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.slots.StepAside(name, time.Now()) {
+		time.AfterFunc(slots.AsideAfter, func() {
+			w.mu.Lock()
+			defer w.mu.Unlock()
+			w.noteChange()
+		})
+	}
 }
 
 func (w *worker) release(name any) {

@@ -112,6 +112,7 @@ type Error struct {
 	held         string
 	isAccepted   bool
 	waiting      waiting
+	stepItems    *[]stepItems
 	data         string // of a refusal or of Later, as JSON
 	answer       string // the row of contract.CallAnswers, if the code does not tell
 	activity     Activity

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/semel-db/semel/clients/go/internal/call"
+	"github.com/semel-db/semel/clients/go/internal/rows"
 )
 
 const (
@@ -29,7 +30,9 @@ type ImportParams[T any] struct {
 	Apply func(ctx context.Context, claim *Claim, row T) error
 	// OnRow is called when a row is finished, one call at a time. The error is nil for applied and skipped rows.
 	OnRow func(row T, err error, progress ImportStats)
-	// BatchSize is the number of rows that are claimed together (default and maximum 256).
+	// BatchSize is the number of rows that are claimed together (default and maximum 256). They are read before the first is
+	// applied, so a source that reuses a pointer or a slice, as a csv.Reader with ReuseRecord does, needs 1. Otherwise the import
+	// is refused before the batch has any effect.
 	BatchSize int
 	// Concurrency is the number of batches at once (default 1, maximum 64). A batch's rows are applied one by one.
 	Concurrency int
@@ -91,21 +94,25 @@ type importer[T any] struct {
 }
 
 // dispatch cuts the rows into batches and runs them. It returns the error of reading, after the rows before it.
-func (im *importer[T]) dispatch(ctx context.Context, rows iter.Seq2[T, error]) (readErr error) {
+func (im *importer[T]) dispatch(ctx context.Context, source iter.Seq2[T, error]) (readErr error) {
 	var workers sync.WaitGroup
 	defer workers.Wait()
-	slots := make(chan struct{}, im.Concurrency)
-	start := func(rows []*importRow[T]) {
+	slots, reuse := make(chan struct{}, im.Concurrency), reuseCheck[T]{reach: rows.Deep}
+	start := func(batch []*importRow[T]) error {
+		if err := reuse.check(batch); err != nil {
+			return err
+		}
 		slots <- struct{}{}
-		workers.Add(1)
-		go func() {
-			defer func() { <-slots; workers.Done() }()
-			(&importBatch[T]{importer: im}).run(ctx, rows)
-		}()
+		workers.Go(func() {
+			defer func() { <-slots }()
+			(&importBatch[T]{importer: im}).run(ctx, batch)
+		})
+		reuse.started(batch, im.Concurrency, workers.Wait)
+		return nil
 	}
 	var batch []*importRow[T]
 	keptBytes := 0
-	for value, err := range rows {
+	for value, err := range source {
 		if readErr = err; err != nil || im.running.Err() != nil {
 			break
 		}
@@ -116,14 +123,16 @@ func (im *importer[T]) dispatch(ctx context.Context, rows iter.Seq2[T, error]) (
 			im.finish(row, false, err)
 			continue
 		}
+		reuse.read(row)
 		batch, keptBytes = append(batch, row), keptBytes+len(row.request.KeptRequest)
 		if len(batch) == im.BatchSize || keptBytes >= maxBatchKeptBytes {
-			start(batch)
+			if err := start(batch); err != nil {
+				return err
+			}
 			batch, keptBytes = nil, 0
 		}
 	}
-	start(batch)
-	return readErr
+	return cmp.Or(start(batch), readErr)
 }
 
 // apply turns a panic into an error. A crash would leave the running row of every other batch indeterminate.

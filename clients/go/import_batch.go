@@ -1,13 +1,13 @@
 package semel
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"time"
 
 	"github.com/semel-db/semel/clients/go/internal/attempt"
 	"github.com/semel-db/semel/clients/go/internal/attempt/protocol"
+	"github.com/semel-db/semel/clients/go/internal/rows"
 	"github.com/semel-db/semel/clients/go/internal/transport"
 )
 
@@ -26,7 +26,7 @@ type importRow[T any] struct {
 	params  Params
 	request claimRequest
 	claim   *Claim
-	outcome *Outcome // nil for nullOutcome
+	digest  rows.Digest // when it was read
 	// waitUntil is when to stop waiting for another attempt that holds the row.
 	waitUntil time.Time
 }
@@ -79,10 +79,7 @@ func callsFor[T any](verb string, rows []*importRow[T], request func(*importRow[
 
 func (b *importBatch[T]) admit(rows []*importRow[T]) []*importRow[T] {
 	for _, row := range rows {
-		err := transport.Retry(row.ctx, time.Now().Add(b.client.store.Timeout), func() *transport.Error {
-			return b.client.store.Reports.Admit(row.ctx, attempt.Name(row.request.Record), min(transport.AttemptTimeout, b.client.store.Timeout))
-		})
-		if err = storeError(err); err != nil {
+		if err := b.client.admit(row.ctx, row.request.Record); err != nil {
 			b.finish(row, false, err)
 			b.stop(err)
 			return nil
@@ -177,10 +174,10 @@ func (b *importBatch[T]) completeAnd(ctx context.Context, others ...transport.Ba
 		return b.send(ctx, b.client.store.Timeout, others)
 	}
 	results := b.send(ctx, b.client.recordTimeout, append(callsFor("complete", rows, func(row *importRow[T]) any {
-		return row.claim.attempt.owner.withOutcome(row.claim.attempt.completeRequest(), cmp.Or(row.outcome, &nullOutcome))
+		return row.claim.attempt.owner.withOutcome(row.claim.attempt.completeRequest(), &nullOutcome)
 	}), others...))
 	for i, row := range rows {
-		b.finish(row, false, row.claim.attempt.complete(*cmp.Or(row.outcome, &nullOutcome), func(r *attempt.Report) error {
+		b.finish(row, false, row.claim.attempt.complete(nullOutcome, func(r *attempt.Report) error {
 			if row.claim.attempt.owner.needsProof(results[i].Err) {
 				return b.client.store.Reports.Send(r, b.client.recordTimeout)
 			}

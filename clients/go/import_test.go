@@ -2,11 +2,13 @@ package semel_test
 
 import (
 	"context"
+	"encoding/csv"
 	"encoding/json"
 	"io"
 	"iter"
 	"net/http"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -118,6 +120,63 @@ func TestImportReportsAReadErrorAfterTheRowsBeforeIt(t *testing.T) {
 	stats, err := semel.Import(t.Context(), test.Client(t, semel.Config{}), rows, newImport(t, succeed))
 	test.Equal(t, err, io.ErrUnexpectedEOF)
 	test.Equal(t, stats, semel.ImportStats{Applied: 1})
+}
+
+func TestImportRefusesReusedRowsUnlessItTakesOneAtATime(t *testing.T) {
+	for _, part := range []string{"row", "later row", "buffer"} {
+		for _, concurrency := range []int{1, 4} {
+			var applied outbox[int]
+			client, operation := test.DirectClient(t), test.Params().Operation
+			params := semel.ImportParams[*numbered]{
+				Params: func(row *numbered) semel.Params { return semel.Params{Operation: operation, Key: row.name()} },
+				Apply: func(ctx context.Context, _ *semel.Claim, row *numbered) error {
+					return applied.send(ctx, row.content(), "")
+				},
+				Concurrency: concurrency,
+			}
+			test.Mentions(t, errOf(semel.Import(t.Context(), client, reusing(part), params)), "set BatchSize to 1")
+			test.Equal(t, applied.items, nil)
+			params.BatchSize = 1
+			test.NoError(t, errOf(semel.Import(t.Context(), client, reusing(part), params)))
+			test.Equal(t, applied.sorted(), tenNumbers)
+		}
+	}
+}
+
+func TestImportRefusesTheReusedRecordsOfACSVFile(t *testing.T) {
+	reader := csv.NewReader(strings.NewReader("1,ann\n2,bob\n"))
+	reader.ReuseRecord = true
+	records := func(yield func([]string, error) bool) {
+		for record, err := reader.Read(); err != io.EOF && yield(record, err); record, err = reader.Read() {
+		}
+	}
+	stats, err := semel.Import(t.Context(), test.Client(t, semel.Config{}), records, semel.ImportParams[[]string]{
+		Params: func(row []string) semel.Params { return semel.Params{Operation: "user", Key: row[0], Request: row} },
+		Apply:  func(context.Context, *semel.Claim, []string) error { return nil },
+	})
+	test.HasCode(t, err, semel.CodeMisconfigured)
+	test.Equal(t, stats, semel.ImportStats{})
+}
+
+func TestImportRunsNewRowsSideBySideInBatchesOfOne(t *testing.T) {
+	var running tally
+	var rows []*int
+	for number := range 6 {
+		rows = append(rows, &number)
+	}
+	stats, err := semel.Import(t.Context(), test.Client(t, semel.Config{}), listed(rows), semel.ImportParams[*int]{
+		Params: func(row *int) semel.Params { return semel.Params{Operation: "row", Key: strconv.Itoa(*row)} },
+		Apply: func(_ context.Context, _ *semel.Claim, row *int) error {
+			if *row >= 2 {
+				running.Add(1)
+				test.Eventually(t, func() bool { return running.Load() == 4 })
+			}
+			*row = -1 // This is no sign of a reused row.
+			return nil
+		},
+		BatchSize: 1, Concurrency: 4,
+	})
+	test.Equal(t, []any{stats.Applied, err}, []any{6, nil})
 }
 
 func TestImportRepeatsLostBatchesAndItems(t *testing.T) {

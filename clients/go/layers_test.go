@@ -12,7 +12,7 @@ import (
 
 // layers lists the module's packages from the bottom up. Each may import only those of earlier lines.
 var layers = [][]string{
-	{"internal/canonical", "internal/devnode", "internal/jsonvalue", "internal/slots", "internal/transport", "internal/attempt/protocol"},
+	{"internal/canonical", "internal/devnode", "internal/jsonvalue", "internal/rows", "internal/slots", "internal/transport", "internal/attempt/protocol"},
 	{"internal/attempt", "fingerprint"},
 	{"internal/contract"},
 	{"internal/call", "internal/stored"},

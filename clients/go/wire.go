@@ -49,7 +49,7 @@ type claimRequest struct {
 	IsHashed     bool                      `json:"hashed_principal,omitempty"`
 	Steps        bool                      `json:"steps,omitempty"`
 	StepOf       *stepOf                   `json:"step_of,omitempty"`
-	ItemOf       *stepOf                   `json:"item_of,omitempty"`
+	ItemOf       *itemOf                   `json:"item_of,omitempty"`
 	Durable      bool                      `json:"durable,omitempty"`
 	Resumes      bool                      `json:"resumes,omitempty"`
 	carried
@@ -87,7 +87,7 @@ func (r *claimRequest) addFormerFingerprints(answer Code, middleware *call.HTTP)
 	return answer == CodeConflict && r.addFormerRequest()
 }
 
-// stepOf names the attempt of a request that a claim is a step of, or that of a step that it is an item of.
+// stepOf names the attempt of a request that a claim is a step of.
 type stepOf struct {
 	Record         RecordID          `json:"record"`
 	Fence          uint64            `json:"fence,string"`
@@ -96,6 +96,14 @@ type stepOf struct {
 	ReplacedLabels []label           `json:"replaced_labels,omitempty"`
 	Link           *link             `json:"link,omitempty"`
 	Each           bool              `json:"each,omitempty"`
+	FinishedAfter  *string           `json:"finished_after,omitempty"`
+}
+
+// itemOf names the attempt of a step that a claim is an item of.
+type itemOf struct {
+	Record RecordID `json:"record"`
+	Fence  uint64   `json:"fence,string"`
+	Limit  int      `json:"limit"`
 }
 
 type label struct {
@@ -117,17 +125,28 @@ type waiting struct {
 
 // openCall is what an answer says about a call that has not finished.
 type openCall struct {
-	Activity     Activity `json:"activity"`
-	Accepted     bool     `json:"accepted"`
-	Held         string   `json:"held"`
-	Waiting      waiting  `json:"waiting"`
-	RetryAfterMS uint32   `json:"retry_after_ms"`
+	Activity     Activity     `json:"activity"`
+	Accepted     bool         `json:"accepted"`
+	Held         string       `json:"held"`
+	Waiting      waiting      `json:"waiting"`
+	RetryAfterMS uint32       `json:"retry_after_ms"`
+	StepItems    *[]stepItems `json:"step_items"` // A pointer keeps [Error] comparable.
+}
+
+// stepItems says how far the steps of one name have come with their items.
+type stepItems struct {
+	Step           string
+	Done, Declined int
 }
 
 // itemCounts are those of a step with items.
 type itemCounts struct {
 	Done, Declined, Open int
-	PauseMS              uint32 `json:"pause_ms"`
+	// Accepted means that an operator has continued the call since the step asked for a person.
+	Accepted bool
+	// Finished is a page of keys, and Cursor is nil on the last one.
+	Finished []string
+	Cursor   *string
 }
 
 // checkTerms say what the check of a step may conclude.

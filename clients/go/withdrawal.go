@@ -52,7 +52,7 @@ func findGrant(call attempt.Caller, request claimRequest, isRecent bool) (*claim
 	if !isRecent {
 		return nil, attempt.ErrNoRecordYet
 	}
-	if request.StepOf != nil { // A step cannot be staged.
+	if request.StepOf != nil || request.ItemOf != nil { // Neither a step nor an item can be staged.
 		return nil, nil
 	}
 	var answer claimAnswer

@@ -167,6 +167,9 @@ func (r *relay) setTenant(c storeCall) {
 			r.setTenant(storeCall{body: object{"record": record}})
 		}
 	}
+	if step, ok := c.body["item_of"].(object); ok {
+		r.setTenant(storeCall{body: step})
+	}
 	reads, _ := c.body["reads"].([]any)
 	for _, read := range reads {
 		body, _ := read.(object)

@@ -61,7 +61,7 @@ func (s *Store) LoseAnswer(calls ...string) {
 }
 
 // CrashAfterEffect lets the next handler run, keeps its outcome from the store for good, and leaves its key
-// indeterminate. Its caller gets [semel.CodeUnrecorded], unless it has a receipt. A durable call crashes with its step.
+// indeterminate. Its caller gets [semel.CodeUnrecorded], unless it has a receipt. A durable call crashes with its step or item.
 func (s *Store) CrashAfterEffect() { s.relay.change(func() { s.relay.crashing = true }) }
 
 // Down makes every call fail at once as unavailable, until up is called or the test ends.

@@ -3,6 +3,8 @@
 // A call whose last attempts have lapsed is a suspect, because it may have killed their processes. It runs alone. Any crash
 // gives every running call one lapse, so those with only one start together, apart from the rest. While other calls are
 // due too, suspects get about half of the time.
+//
+// A mailing may run for hours. So a call gives up its slot a moment after it has begun a step with items, and goes on.
 package slots
 
 import (
@@ -13,7 +15,12 @@ import (
 // Count is the number of slots.
 const Count = 8
 
+// AsideAfter is how long a step with items keeps its slot, so that short ones stay within [Count].
+const AsideAfter = time.Second
+
 const (
+	// maxAside calls may run without a slot. Further ones keep theirs.
+	maxAside = 64
 	// reserved slots are kept for functions that have none, if there are several functions.
 	reserved = 2
 	// A suspect and another call wait apart for each other, for each lapse after the first, in case one hangs.
@@ -25,6 +32,7 @@ type Call struct {
 	Name, Function any
 	Lapses         int
 	startedAt      time.Time
+	asideAt        time.Time // when it gives up its slot, or zero
 }
 
 func (c Call) apart() time.Duration {
@@ -42,11 +50,35 @@ type Slots struct {
 }
 
 // Free returns the number of free slots.
-func (s *Slots) Free() int { return Count - len(s.running) }
+func (s *Slots) Free(now time.Time) int { return Count - len(s.inSlots(now)) }
+
+// IsIdle reports whether no call runs, with or without a slot.
+func (s *Slots) IsIdle() bool { return len(s.running) == 0 }
+
+// StepAside notes that a running call has begun a step with items, and reports whether that is its first.
+func (s *Slots) StepAside(name any, now time.Time) bool {
+	i := slices.IndexFunc(s.running, func(c Call) bool { return c.Name == name && c.asideAt.IsZero() })
+	if i >= 0 {
+		s.running[i].asideAt = now.Add(AsideAfter)
+	}
+	return i >= 0
+}
+
+func (s *Slots) inSlots(now time.Time) (calls []Call) {
+	aside := 0
+	for _, c := range s.running {
+		if aside < maxAside && !c.asideAt.IsZero() && !now.Before(c.asideAt) {
+			aside++
+		} else {
+			calls = append(calls, c)
+		}
+	}
+	return calls
+}
 
 // IsOpenTo reports whether a call of a function could start now.
 func (s *Slots) IsOpenTo(function any, isOnlyFunction bool, now time.Time) bool {
-	return s.isOpen(now) && s.hasRoom(function, isOnlyFunction)
+	return s.isOpen(now) && s.hasRoom(function, isOnlyFunction, now)
 }
 
 // Take gives slots to the calls that may start.
@@ -58,7 +90,7 @@ func (s *Slots) Take(due []Call, isOnlyFunction bool, now time.Time) (taken []Ca
 		return slices.ContainsFunc(s.running, func(other Call) bool { return other.Name == c.Name })
 	}
 	for _, c := range s.choose(slices.DeleteFunc(slices.Clone(due), isRunning), now) {
-		if c.startedAt = now; s.hasRoom(c.Function, isOnlyFunction) {
+		if c.startedAt = now; s.hasRoom(c.Function, isOnlyFunction, now) {
 			s.running, taken = append(s.running, c), append(taken, c)
 		}
 	}
@@ -110,7 +142,8 @@ func (s *Slots) isClearFor(suspect Call, now time.Time) bool {
 	return !slices.ContainsFunc(s.running, func(c Call) bool { return now.Sub(c.startedAt) < suspect.apart() })
 }
 
-func (s *Slots) hasRoom(function any, isOnlyFunction bool) bool {
-	mustShare := !isOnlyFunction && slices.ContainsFunc(s.running, func(c Call) bool { return c.Function == function })
-	return len(s.running) < Count-reserved || len(s.running) < Count && !mustShare
+func (s *Slots) hasRoom(function any, isOnlyFunction bool, now time.Time) bool {
+	calls := s.inSlots(now)
+	mustShare := !isOnlyFunction && slices.ContainsFunc(calls, func(c Call) bool { return c.Function == function })
+	return len(calls) < Count-reserved || len(calls) < Count && !mustShare
 }

@@ -37,3 +37,18 @@ func TestSuspectsRunApartAndEveryCallGetsItsTurn(t *testing.T) {
 		}
 	}
 }
+
+func TestCallsWithItemsGiveUpTheirSlotsUpToALimit(t *testing.T) {
+	var s Slots
+	now, started := time.Unix(1e9, 0), 0
+	for ; started < 200 && len(s.Take([]Call{{Name: started}}, true, now)) == 1; started++ {
+		free := s.Free(now)
+		if !s.StepAside(started, now) || s.StepAside(started, now.Add(time.Hour)) || s.Free(now.Add(AsideAfter-1)) != free {
+			t.Fatalf("call %d must keep its slot for a moment, from its first step with items", started)
+		}
+		now = now.Add(AsideAfter)
+	}
+	if s.Release(0); started != maxAside+Count || s.Free(now) != 1 {
+		t.Fatalf("%d calls have started, and the end of one has freed %d slots", started, s.Free(now))
+	}
+}
