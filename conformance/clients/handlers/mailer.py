@@ -159,6 +159,8 @@ class Mailer:
     async def _answer(self, attempt: _Attempt, lane: Lane, id: str, fault: str, outcome: str | None) -> None:
         with suppress(Exited):
             await (self._host.await_kill(lane) if "kill" in fault else asyncio.sleep(self._random.choice(DELAYS_S)))
+            if "kill" in fault:
+                self.trace.append(f"no kill is left, so {id} fails instead")
         until = time.monotonic() + VERDICT_WAIT_S
         while attempt.awaited and not attempt.has_ended and time.monotonic() < until:
             await asyncio.sleep(DELAYS_S[-1])

@@ -28,7 +28,8 @@ type message struct {
 	ID, Call                     any
 	Op, Key, Principal, Argument string
 	Do, Kind, Name, Item, Value  string
-	Optional                     bool
+	Optional, Resend             bool
+	Items                        []string
 	Wrap, Shape, Lane, Context   string
 	Lanes                        json.RawMessage // ids for a fork, and lists of orders for together
 	Orders, Undo, Inside         []message
@@ -37,6 +38,7 @@ type message struct {
 	Limit                        int
 	Labels                       map[string]string
 	MS                           int64
+	PauseMS                      int64 `json:"pause_ms"`
 	WaitMS                       int64 `json:"wait_ms"`
 	SettlesAfterMS               int64 `json:"settles_after_ms"`
 
@@ -75,7 +77,7 @@ func main() {
 	d.receipts.DB.SetMaxOpenConns(poolSize)
 	d.receipts.DB.SetMaxIdleConns(poolSize)
 	d.durable = must(semel.NewDurable(d.client, "durable", d.function, "earlier"))
-	d.print(event{"event": "ready", "hang_up": true, "supports": []string{"map", "calls", "later", "endings", "record", "context", "added", "holds"}})
+	d.print(event{"event": "ready", "hang_up": true, "supports": []string{"map", "calls", "later", "endings", "record", "context", "added", "holds", "each"}})
 	for input := json.NewDecoder(os.Stdin); input.More(); {
 		var m message
 		if err := input.Decode(&m); err != nil {

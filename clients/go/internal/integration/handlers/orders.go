@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"time"
 
@@ -27,7 +28,7 @@ func (d *driver) function(ctx context.Context, in input) (string, error) {
 func (d *driver) follow(ctx context.Context, lane string, next event) (_ string, lastErr error) {
 	for {
 		switch order := d.ask(lane, next); order.Do {
-		case "step", "fork", "label", "block", "spawn", "added":
+		case "step", "fork", "label", "block", "spawn", "added", "each":
 			value, err := d.perform(ctx, order)
 			next, lastErr = outcome(event{"event": "next"}, value, err), cmp.Or(err, lastErr)
 		case "rethrow":
@@ -42,6 +43,8 @@ func (d *driver) perform(ctx context.Context, order message) (_ string, err erro
 	switch order.Do {
 	case "step":
 		return d.step(ctx, order)
+	case "each":
+		return d.each(ctx, order)
 	case "call":
 		return d.durable.Call(ctx, semel.Caller{Key: order.Key, Principal: order.Principal}, input{order.Key})
 	case "added":
@@ -80,6 +83,29 @@ func (d *driver) block(ctx context.Context, orders []message) error {
 		}
 	}
 	return nil
+}
+
+func (d *driver) each(ctx context.Context, step message) (string, error) {
+	source := func(yield func(string, error) bool) {
+		for _, item := range step.Items {
+			if !yield(item, nil) {
+				return
+			}
+		}
+		if step.PauseMS > 0 {
+			yield("", semel.Later(millis(step.PauseMS), nil))
+		}
+	}
+	params := semel.EachParams[string]{ID: strings.ToLower, Limit: step.Limit}
+	params.Apply = func(ctx context.Context, item, key string) error {
+		_, err := obey(d.ask(rand.Text(), event{"event": "act", "order": step.ID, "item": item, "key": key}))
+		return cmp.Or(ctx.Err(), err)
+	}
+	if step.Resend {
+		params.Within = time.Hour
+	}
+	counts, err := semel.Each(ctx, step.Name, source, params)
+	return fmt.Sprintf("%d/%d", counts.Done, counts.Declined), err
 }
 
 func (d *driver) together(ctx context.Context, order message) error {
