@@ -46,8 +46,9 @@ type Counts struct {
 // like one of [Resend], but the others go on if it fails. A panic is logged, and counts as an error. The step ends when every
 // item has an outcome. If the source yields the error of [Later], the step pauses.
 //
-// Equal items with one id run once. Of different ones only the first runs, and the call is then held. With a Limit above 1,
-// that comparison follows no pointer, slice or map inside an item, because a running item may be writing to it.
+// Equal items with one id run once. Of different ones only the first runs, and the call is then held. Items that cannot be
+// compared in full count as different: very large ones, and those with a function, a lock, an atomic value or an unexported map.
+// With a Limit above 1, so do those with a pointer, a slice or a map inside, to which a running item may be writing.
 func Each[T any](ctx context.Context, name string, items iter.Seq2[T, error], params EachParams[T]) (counts Counts, err error) {
 	a, ok := call.Value(ctx, call.StepsKey{}).(*durableAttempt)
 	switch params.Limit = cmp.Or(params.Limit, 1); {

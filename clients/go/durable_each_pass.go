@@ -96,7 +96,7 @@ func (p *itemPass[T]) skipFinished() error {
 			return err
 		}
 		for _, key := range page.Finished {
-			p.source.known[hashOfItem(key)] = 0
+			p.source.known[hashOfItem(key)] = unreadItem
 		}
 		cursor = page.Cursor
 	}

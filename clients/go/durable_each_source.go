@@ -29,12 +29,20 @@ func hashOfItem(key string) (hash itemHash) {
 	return hash
 }
 
+const (
+	// unreadItem marks a finished item that this pass has not read.
+	unreadItem = iota
+	// incomparableItem marks one that cannot be compared in full, so that any other with its id counts as different.
+	incomparableItem
+	minItemDigest
+)
+
 // An itemSource belongs to the function's own goroutine.
 type itemSource[T any] struct {
 	step  *lane
 	id    func(T) string
 	reach rows.Reach
-	// known has the digest of each item that was read, and 0 for a finished one that was not.
+	// known has the digest of each item that was read or has finished, or else one of the marks above.
 	known map[itemHash]uint64
 	// first is the pass's first item until it has been checked, with its deep digest.
 	first       *itemRow[T]
@@ -57,13 +65,16 @@ func (s *itemSource[T]) unlessKnown(value T, isRunning func(*itemRow[T]) bool) *
 	row.suffix = stored.StepSuffix([]string{row.id})
 	row.hash = hashOfItem(row.suffix)
 	earlier, isKnown := s.known[row.hash]
-	if isKnown && isRunning(row) {
-		return nil
+	digest := earlier
+	if !isKnown || !isRunning(row) {
+		found := rows.Of(value, s.reach)
+		if digest, row.isLazy = max(found.Sum, minItemDigest), rows.IsLazy(value); found.IsPartial {
+			digest = incomparableItem
+		}
 	}
-	row.isLazy = rows.IsLazy(value)
-	if digest := rows.Of(value, s.reach).Sum; earlier == 0 {
+	if earlier == unreadItem {
 		s.known[row.hash] = digest
-	} else if digest != earlier || row.isLazy {
+	} else if digest != earlier || digest == incomparableItem {
 		s.step.owner.warn("an item is skipped, because another one has its id", "id", row.id)
 		s.conflict = cmp.Or(s.conflict, row.id)
 	}

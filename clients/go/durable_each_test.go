@@ -340,7 +340,7 @@ func TestEachComparesItemsWithoutReadingWhatRunningOnesWrite(t *testing.T) {
 	}
 	var lock sync.Mutex
 	totals, count, hasRepeated := map[int]int{}, new(0), make(chan struct{})
-	first := &payout{Totals: totals, Count: count}
+	first := new(payout)
 	items := func(yield func(*payout, error) bool) {
 		yield(first, nil)
 		for id := 1; id < 100; id++ {
@@ -353,6 +353,7 @@ func TestEachComparesItemsWithoutReadingWhatRunningOnesWrite(t *testing.T) {
 	f, _ := deploy(t, mailingOf(items, func(p *payout) string { return strconv.Itoa(p.ID) }, func(_ context.Context, p *payout, _ string) error {
 		if p.Tries++; p == first {
 			<-hasRepeated
+			return nil
 		}
 		lock.Lock()
 		defer lock.Unlock()
@@ -360,7 +361,20 @@ func TestEachComparesItemsWithoutReadingWhatRunningOnesWrite(t *testing.T) {
 		*p.Count++
 		return nil
 	}))
-	test.Equal(t, []int{test.Must(f.Call(t.Context(), ann, 8)).Done, *count}, []int{100, 100})
+	test.Equal(t, []int{test.Must(f.Call(t.Context(), ann, 8)).Done, *count}, []int{100, 99})
+}
+
+func TestEachCountsItemsThatItCannotCompareAsDifferent(t *testing.T) {
+	withLimits(t, func(t *testing.T, limit int) {
+		type payout struct{ Amount *int }
+		for name, amount := range map[string]int{"equal": 1, "different": 2} {
+			t.Run(name, func(t *testing.T) {
+				id, pay := func(payout) string { return "a" }, func(context.Context, payout, string) error { return nil }
+				f, _ := deploy(t, mailingOf(listed([]payout{{new(1)}, {new(amount)}}), id, pay))
+				test.Equal(t, stateOf(errOf(f.Call(t.Context(), ann, limit))) == "held", limit > 1 || name == "different")
+			})
+		}
+	})
 }
 
 func TestEachHoldsAnItemThatPanics(t *testing.T) {

@@ -28,8 +28,9 @@ const (
 
 // A Digest is a hash of a row's values. It is valid in this process only.
 type Digest struct {
-	// Sum is never 0.
 	Sum uint64
+	// IsPartial means that some values were left out, so that rows with the same sum may differ.
+	IsPartial bool
 	// CanChange means that the row has references, so that a copy of it is not safe from its source.
 	CanChange bool
 }
@@ -38,12 +39,12 @@ type Digest struct {
 func Of(row any, reach Reach) Digest {
 	w := walk{reach: reach}
 	sum := w.sum(reflect.ValueOf(row), maxValues, true)
-	return Digest{max(mix(sum, 0), 1), w.hasReferences}
+	return Digest{mix(sum, 0), w.isPartial, w.hasReferences}
 }
 
 type walk struct {
-	reach         Reach
-	hasReferences bool
+	reach                    Reach
+	isPartial, hasReferences bool
 }
 
 func mix(one, other uint64) uint64 { return maphash.Comparable(seed, [2]uint64{one, other}) }
@@ -67,7 +68,11 @@ func (w *walk) sum(v reflect.Value, room int, isRow bool) (sum uint64) {
 		return mix(maphash.Comparable(seed, v.Elem().Type()), w.sum(v.Elem(), room, false))
 	case kind == reflect.Array:
 		return w.elements(v, v.Len(), room)
-	case kind == reflect.Struct && !isShared(v):
+	case kind == reflect.Chan:
+		return uint64(v.Pointer())
+	case kind == reflect.Func && !v.IsNil(), kind == reflect.Struct && isShared(v):
+		w.isPartial = true
+	case kind == reflect.Struct:
 		for i := range v.NumField() {
 			sum = mix(sum, w.sum(v.Field(i), room/v.NumField(), false))
 		}
@@ -76,9 +81,10 @@ func (w *walk) sum(v reflect.Value, room int, isRow bool) (sum uint64) {
 		if w.hasReferences = true; kind == reflect.Slice {
 			sum = uint64(v.Len())
 		}
-		if room > 0 && (isRow || w.reach == Deep) {
+		if room > 0 && (isRow || w.reach == Deep) && (kind != reflect.Slice || v.Len() > 0) {
 			return mix(sum, w.target(v, room-1))
 		}
+		w.isPartial = w.isPartial || kind != reflect.Slice || v.Len() > 0
 		return mix(sum, 0)
 	}
 	return sum
@@ -91,11 +97,11 @@ func (w *walk) target(v reflect.Value, room int) (sum uint64) {
 	case v.Kind() == reflect.Slice && v.Type().Elem().Kind() == reflect.Uint8:
 		return maphash.Bytes(seed, v.Bytes())
 	case v.Kind() == reflect.Slice:
+		w.isPartial = w.isPartial || v.Len() > room
 		return w.elements(v, min(v.Len(), room), room)
-	case !v.CanInterface(): // Reading a map that another goroutine writes to would end the process.
+	case !v.CanInterface(), v.Len() > room: // Reading a private map that another goroutine writes to would end the process.
+		w.isPartial = true
 		return 0
-	case v.Len() > room:
-		return uint64(v.Len())
 	}
 	for key, value := range v.Seq2() {
 		sum += mix(w.sum(key, 0, false), w.sum(value, room/v.Len(), false))

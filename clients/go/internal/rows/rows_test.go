@@ -52,13 +52,15 @@ func TestEachReachReadsOnlyWhatItMay(t *testing.T) {
 		"cycle":          {func(n int) any { row := &node{Number: n}; row.Next, row.Back = row, row; return row }, true, true},
 		"inner pointer":  {func(n int) any { return struct{ n *big.Int }{big.NewInt(int64(n))} }, false, true},
 		"inner map":      {func(n int) any { return struct{ M map[int]int }{map[int]int{0: n}} }, false, true},
+		"function":       {func(n int) any { return func() int { return n } }, false, false},
+		"long list":      {func(n int) any { return append(make([]int, maxValues), n) }, false, false},
 		"private map":    {func(n int) any { return struct{ m map[int]int }{map[int]int{0: n}} }, false, false},
 		"behind a lock":  {func(n int) any { return []*guarded{{Number: n}} }, false, false},
 		"atomic counter": {func(n int) any { row := new(atomic.Int64); row.Store(int64(n)); return row }, false, false},
 	} {
 		for reach, want := range map[Reach]bool{Own: c.own, Deep: c.deep} {
 			one, twin, other := Of(c.row(1), reach), Of(c.row(1), reach), Of(c.row(2), reach)
-			if one != twin || (one != other) != want {
+			if one != twin || (one != other) != want || one.IsPartial != (!want || name == "cycle") {
 				t.Errorf("%s, deep %v: want a difference %v", name, reach, want)
 			}
 		}
