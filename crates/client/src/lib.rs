@@ -122,9 +122,13 @@ pub use self::{
 };
 #[cfg(feature = "serde")]
 pub use self::{
-    durable::{Activity, CallStatus, Check, Checked, Counts, Durable, OptionalSteps, Steps, downstream_uuid},
+    durable::{
+        Activity, CallStatus, Check, Checked, Durable, Items, LimitedSteps, OptionalSteps, Steps, downstream_uuid,
+    },
     values::{
-        results::{CallError, Declined, IntoFailure, Later, NeedsPerson, NoEffect, Pending, StepError, StepFailure},
+        results::{
+            CallError, Counts, Declined, IntoFailure, Later, NeedsPerson, NoEffect, Pending, StepError, StepFailure,
+        },
         value::ValueError,
     },
 };

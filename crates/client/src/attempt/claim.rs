@@ -336,8 +336,7 @@ impl Claim {
 
     /// Prepares for a handler, which must be called next. On an error the key is released.
     pub(crate) async fn start(mut self) -> Result<Self, Error> {
-        self.has_handler = true;
-        self.owner.link.reports.handler_started();
+        self = self.for_handler();
         let Err(error) = self.enter().await else { return Ok(self) };
         self.run.end(error.label());
         if !matches!(error, Error::Cancelled)
@@ -346,6 +345,38 @@ impl Claim {
             tracing::debug!(%error, "could not release a claim that never started");
         }
         Err(error)
+    }
+
+    /// From now on a drain waits for this guard, and dropping it releases the key unless it has entered.
+    pub(crate) fn for_handler(mut self) -> Self {
+        self.has_handler = true;
+        self.owner.link.reports.handler_started();
+        self
+    }
+
+    /// For a claim that was granted as begun: enters if that needs no write.
+    #[cfg(feature = "serde")]
+    pub(crate) fn try_enter(&self) -> bool {
+        let is_live = self.is_live();
+        if is_live {
+            self.owner.tell(Event::Acted);
+        }
+        is_live
+    }
+
+    /// Ends the attempt without a write. The caller must send or queue this report in its place.
+    #[cfg(feature = "serde")]
+    pub(crate) fn into_report(self, report: Report) -> Report {
+        // Any word of the owner's own keeps the guard from adding one.
+        self.owner.end(Word::Unknown);
+        report
+    }
+
+    /// The same for an outcome.
+    #[cfg(feature = "serde")]
+    pub(crate) fn into_completion(mut self, outcome: Outcome, fallback: Option<fn() -> v1::Outcome>) -> Report {
+        let report = self.completion(outcome, fallback);
+        self.into_report(report)
     }
 
     fn unstarted(&self, evidence: &str) -> Box<Report> {
@@ -436,16 +467,21 @@ impl Claim {
         self.report_outcome(outcome, Some(fallback)).await
     }
 
-    async fn report_outcome(&mut self, outcome: Outcome, fallback: Option<fn() -> v1::Outcome>) -> Result<bool, Error> {
-        let mut report = Box::new(Report::from(Command::Complete(v1::CompleteRequest {
+    fn completion(&mut self, outcome: Outcome, fallback: Option<fn() -> v1::Outcome>) -> Report {
+        let mut report = Report::from(Command::Complete(v1::CompleteRequest {
             record: self.named(),
             fence: self.owner.grant.fence,
-            outcome: Some(outcome.clone().into_message()),
+            outcome: Some(outcome.into_message()),
             labels: self.labels.all(),
             receipt_fence: self.receipt_fence,
             ..Default::default()
-        })));
+        }));
         (report.fallback, report.proof) = (fallback, self.proof.take());
+        report
+    }
+
+    async fn report_outcome(&mut self, outcome: Outcome, fallback: Option<fn() -> v1::Outcome>) -> Result<bool, Error> {
+        let report = Box::new(self.completion(outcome.clone(), fallback));
         let reported = self.conclude(Word::Result, report).await;
         reported
             .map(|it| it.is_whole)

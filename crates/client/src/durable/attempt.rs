@@ -9,7 +9,7 @@ use std::{
     mem,
     panic::AssertUnwindSafe,
     pin::pin,
-    sync::Arc,
+    sync::{Arc, Weak},
     task::{Context, Poll, Waker},
 };
 
@@ -19,6 +19,7 @@ use semel_proto::v1;
 use tokio::{sync::oneshot, time::Instant};
 use tracing::{Instrument, Span};
 
+use super::worker::Slot;
 use crate::{
     CallError, Done, Error, Later, NoEffect, Outcome, StepError, StepFailure,
     attempt::{
@@ -59,6 +60,8 @@ pub(super) struct Granted {
     pub(super) claim: v1::ClaimRequest,
     pub(super) grant: v1::ClaimAnswer,
     pub(super) sent_at: Clocks,
+    /// The worker's slot that this call has, or the one that it is inside.
+    pub(super) slot: Weak<Slot>,
 }
 
 pub(crate) struct Attempt {
@@ -334,7 +337,10 @@ impl Attempt {
                 CallError::Other(StepError::Failed { name: name.clone(), source: other.into() })
             }
             (Finish::Freed, cause) => CallError::Other(cause),
-            (_, cause) => CallError::open(cause, OpenCall { is_accepted, held, waiting, activity, retry_after_ms }),
+            (_, cause) => CallError::open(
+                cause,
+                OpenCall { is_accepted, held, waiting, activity, retry_after_ms, ..OpenCall::default() },
+            ),
         })
     }
 

@@ -1,6 +1,9 @@
 //! Claims a call, for its caller or for a worker, and runs the attempt that is granted.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use futures_util::{FutureExt, future::BoxFuture};
 use semel_core::refusal::Effect;
@@ -8,7 +11,10 @@ use semel_proto::v1;
 use semel_runtime::entropy;
 use tracing::Instrument;
 
-use super::attempt::{Attempt, Granted, Runner};
+use super::{
+    attempt::{Attempt, Granted, Runner},
+    worker::Slot,
+};
 use crate::{
     CallError, Done, Error, Outcome, StepError, StepFailure,
     attempt::Clocks,
@@ -70,10 +76,10 @@ pub(super) fn outcome_in(name: &str, mut answer: v1::ClaimAnswer) -> Result<Outc
             let is_open = matches!(done, Done::InProgress(_) | Done::Indeterminate(_));
             let is_accepted =
                 answer.accepted() || (matches!(done, Done::InProgress(_)) && answer.feature_level.is_some());
-            let v1::ClaimAnswer { held, waiting, activity, retry_after_ms, .. } = answer;
+            let v1::ClaimAnswer { held, waiting, activity, retry_after_ms, step_items, .. } = answer;
             let cause = StepError::NoOutcome { name: name.to_owned(), done: Box::new(done) };
             Err(if is_open {
-                CallError::open(cause, OpenCall { is_accepted, held, waiting, activity, retry_after_ms })
+                CallError::open(cause, OpenCall { is_accepted, held, waiting, activity, retry_after_ms, step_items })
             } else {
                 CallError::Other(cause)
             })
@@ -87,6 +93,7 @@ pub(super) async fn claim_and_run(
     body: Body,
     mut request: v1::ClaimRequest,
     runner: Runner,
+    slot: Weak<Slot>,
 ) -> Result<Outcome, CallError> {
     let name = request.record.as_ref().map(|record| record.operation.clone()).unwrap_or_default();
     let mut run = link.options.telemetry.start(EventKind::Run, "run", &name);
@@ -116,7 +123,7 @@ pub(super) async fn claim_and_run(
         }
         return outcome_in(&name, answer);
     };
-    attempt(&link, body, Granted { claim: request, grant: answer, sent_at }, runner, run).await
+    attempt(&link, body, Granted { claim: request, grant: answer, sent_at, slot }, runner, run).await
 }
 
 /// Runs the function on the stored input and context. A caller's own count only if the store has none.

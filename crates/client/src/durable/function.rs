@@ -11,6 +11,7 @@ use tracing::Instrument;
 
 use super::{
     Attempt, CallStatus,
+    attempt::CURRENT,
     calls::{self, Body},
     link::call_as_step,
 };
@@ -199,7 +200,9 @@ impl<I: Serialize + DeserializeOwned + PartialEq, O: DeserializeOwned> Durable<I
     async fn send(&self, claim: v1::ClaimRequest) -> Result<Outcome, CallError> {
         let link = &self.client.link;
         let call = |claim, runner| {
-            let call = calls::claim_and_run(Arc::clone(link), Arc::clone(&self.body), claim, runner).in_current_span();
+            let slot = CURRENT.try_with(|(outer, _)| outer.call.slot.clone()).unwrap_or_default();
+            let call =
+                calls::claim_and_run(Arc::clone(link), Arc::clone(&self.body), claim, runner, slot).in_current_span();
             let task = tokio::spawn(with_traceparent(link.options.telemetry.traceparent(), call.boxed()));
             task.map(|ended| {
                 ended.map_err(|error| CallError::pending(StepFailure::from(error).named(&self.names[0])))?

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The store makes a call due when its inner call ends. This is for one in another tenant or cluster.
-const INNER_WAIT: Duration = Duration::from_secs(60);
+pub(super) const INNER_WAIT: Duration = Duration::from_secs(60);
 
 tokio::task_local! {
     static IN_TRANSACTION: ();

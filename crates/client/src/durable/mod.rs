@@ -38,10 +38,9 @@ use self::{
 };
 pub use self::{
     check::{Check, Checked},
-    each::Counts,
     function::Durable,
     status::{Activity, CallStatus},
-    steps::{OptionalSteps, Steps, downstream_uuid},
+    steps::{Items, LimitedSteps, OptionalSteps, Steps, downstream_uuid},
 };
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -3,6 +3,8 @@
 //! A call whose last attempts have lapsed is a *suspect*, because it may have killed their processes. It runs alone.
 //! Any crash gives every running call one lapse, so those with only one start together, apart from the rest.
 //! While other calls are due too, suspects get about half of the time.
+//!
+//! A mailing may run for hours. So a call gives up its slot a moment after it has begun a step with items, and goes on.
 
 use std::time::Duration;
 
@@ -16,6 +18,10 @@ const RESERVED: usize = 2;
 const APART: Duration = Duration::from_secs(10);
 const APART_MAX: Duration = Duration::from_secs(60);
 const APART_FIRST: Duration = Duration::from_secs(2);
+/// A step with items keeps its slot for this long, so that short ones stay within [`SLOTS`].
+pub(super) const ASIDE_AFTER: Duration = Duration::from_secs(1);
+/// How many calls may run without a slot. Further ones keep theirs.
+pub(super) const ASIDE_MAX: usize = 64;
 
 #[derive(Clone, Debug)]
 pub(super) struct Call {
@@ -35,6 +41,8 @@ impl Call {
 pub(super) struct Slots {
     /// Each call, with the time at which it started.
     running: Vec<(Call, Instant)>,
+    /// The running calls that have offered their slots, in that order.
+    aside: Vec<v1::RecordId>,
     /// The suspect that waits for the running calls to end.
     waiting: Option<Call>,
     suspects_since: Option<Instant>,
@@ -47,7 +55,7 @@ impl Slots {
     }
 
     pub(super) fn free(&self) -> usize {
-        SLOTS - self.running.len()
+        SLOTS - self.in_slots().count()
     }
 
     /// Whether a call of this function, of so many, could start now.
@@ -69,6 +77,19 @@ impl Slots {
 
     pub(super) fn release(&mut self, record: &v1::RecordId) {
         self.running.retain(|(call, _)| call.record != *record);
+        self.aside.retain(|other| other != record);
+    }
+
+    /// Takes the record of a running call.
+    pub(super) fn step_aside(&mut self, record: &v1::RecordId) {
+        if !self.aside.contains(record) {
+            self.aside.push(record.clone());
+        }
+    }
+
+    fn in_slots(&self) -> impl Iterator<Item = &Call> {
+        let aside = &self.aside[..self.aside.len().min(ASIDE_MAX)];
+        self.running.iter().map(|(call, _)| call).filter(|call| !aside.contains(&call.record))
     }
 
     fn choose(&mut self, due: Vec<Call>, now: Instant) -> Vec<Call> {
@@ -106,7 +127,7 @@ impl Slots {
     }
 
     fn has_room(&self, function: usize, functions: usize) -> bool {
-        let must_share = functions > 1 && self.running.iter().any(|(call, _)| call.function == function);
-        self.running.len() < SLOTS - if must_share { RESERVED } else { 0 }
+        let must_share = functions > 1 && self.in_slots().any(|call| call.function == function);
+        self.in_slots().count() < SLOTS - if must_share { RESERVED } else { 0 }
     }
 }

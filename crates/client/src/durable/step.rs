@@ -207,18 +207,7 @@ impl Attempt {
                     tokio::task::yield_now().await;
                 }
                 step.with(|lane| lane.later = None);
-                let work = Box::pin(step.enclose(async { outcome_of(function(key).await) }));
-                let ((result, has_later), has_refusal) = watching_refusals(watching_waits(work)).await;
-                let result = result.map_err(|failure| {
-                    let problem = "it has returned Later inside another error; return that alone, or unwrap it in \
-                                   the error's IntoFailure";
-                    let is_hidden = has_later && failure.get::<Later>().is_none();
-                    if is_hidden {
-                        StepError::misuse(name, problem).into()
-                    } else {
-                        failure.or_hidden_refusal(name, has_refusal)
-                    }
-                });
+                let result = watched(name, Box::pin(step.enclose(async { outcome_of(function(key).await) }))).await;
                 own_error = step.end(result, window.filter(|_| settles_after.is_none()));
             } else {
                 let mut state = self.lock();
@@ -253,6 +242,23 @@ impl Attempt {
         };
         Err(self.fail(error))
     }
+}
+
+/// Runs the application's code. A `Later` or a `Declined` inside its error is a mistake, and no unknown outcome.
+pub(super) async fn watched<T>(
+    name: &str,
+    work: impl Future<Output = Result<T, StepFailure>>,
+) -> Result<T, StepFailure> {
+    let ((result, has_later), has_refusal) = watching_refusals(watching_waits(work)).await;
+    result.map_err(|failure| match failure.refusal() {
+        Ok(refusal) => refusal.into(),
+        Err(failure) if has_later && failure.get::<Later>().is_none() => {
+            let problem = "it has returned Later inside another error; return that alone, or unwrap it in the error's \
+                           IntoFailure";
+            StepError::misuse(name, problem).into()
+        }
+        Err(failure) => failure.or_hidden_refusal(name, has_refusal),
+    })
 }
 
 fn explain(why: Rejection) -> &'static str {

@@ -9,7 +9,7 @@ use semel_core::{
 use semel_proto::v1;
 use serde_json::{Value, json};
 
-use super::slots::{Call, SLOTS, Slots};
+use super::slots::{ASIDE_MAX, Call, SLOTS, Slots};
 use crate::{
     CallError, Conflict, Declined, Done, Error, Expired, NoEffect, StepError, StepFailure, ValueError,
     stored::{input::Input, names},
@@ -45,6 +45,7 @@ fn error_of(given: &Value) -> CallError {
             let (answer, data) = (&given["answer"], &given["answer"]["waiting"]["data"]);
             let waiting = |data| Box::new(v1::Waiting { data: Some(text(data)), ..Default::default() });
             let call = OpenCall {
+                step_items: Vec::new(),
                 is_accepted: answer["accepted"] == true,
                 held: answer.get("held").map(text),
                 waiting: data.is_string().then(|| waiting(data)),
@@ -142,6 +143,20 @@ fn older_code_reads_an_input_only_if_its_new_fields_are_empty() {
     assert_eq!((*scheme, &*hex(digest)), (6, "ab348d5920b1633b712f9af89747fdab01ce4a06441ea881332b706acbb50d95"));
     assert!(keep(None).restore::<Old>("f").is_ok() && keep(Some(5)).restore::<Old>("f").is_err());
     assert!(Input::keep("f", &Old { user: "ann".into() }).unwrap().restore::<New>("f").is_ok());
+}
+
+#[test]
+fn only_so_many_calls_run_without_a_slot() {
+    let record = |key: usize| v1::RecordId { key: key.to_string(), ..Default::default() };
+    let (mut slots, now) = (Slots::default(), tokio::time::Instant::now());
+    for key in 0..ASIDE_MAX + SLOTS {
+        assert_eq!(slots.take(vec![Call { record: record(key), function: 0, lapses: 0 }], 1, now).len(), 1);
+        // Each has two steps with items.
+        (0..2).for_each(|_| slots.step_aside(&record(key)));
+    }
+    assert!(slots.free() == 0 && !slots.is_open_to(0, 1, now));
+    slots.release(&record(0));
+    assert_eq!(slots.free(), 1);
 }
 
 proptest::proptest! {

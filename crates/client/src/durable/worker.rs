@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, OnceLock},
+    sync::{Arc, Mutex, OnceLock, Weak},
     time::Duration,
 };
 
@@ -12,14 +12,14 @@ use semel_proto::v1;
 use tokio::{
     sync::watch,
     task::JoinHandle,
-    time::{Instant, timeout, timeout_at},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 
 use super::{
     attempt::{Granted, Runner},
     calls::{self, Body},
     lock,
-    slots::{Call, SLOTS, Slots},
+    slots::{ASIDE_AFTER, Call, SLOTS, Slots},
 };
 use crate::{
     CallError, Client, Done, Error,
@@ -143,7 +143,7 @@ struct Taken {
 }
 
 /// A call's slot. A drain waits for it, also while the call's claim is under way.
-struct Slot {
+pub(super) struct Slot {
     link: Arc<Link>,
     record: v1::RecordId,
     is_used: bool,
@@ -153,6 +153,21 @@ impl Slot {
     fn new(link: &Arc<Link>, call: Call) -> Self {
         link.reports.handler_started();
         Self { link: Arc::clone(link), record: call.record, is_used: false }
+    }
+
+    /// Its call has begun a step with items. If it still runs a moment later, another call may start beside it.
+    pub(super) fn give_up_soon(slot: &Weak<Self>) {
+        if slot.strong_count() == 0 {
+            return;
+        }
+        let slot = Weak::clone(slot);
+        tokio::spawn(async move {
+            sleep(ASIDE_AFTER).await;
+            if let Some(slot) = slot.upgrade() {
+                lock(&slot.link.functions().slots).step_aside(&slot.record);
+                slot.link.functions().note_change();
+            }
+        });
     }
 }
 
@@ -168,6 +183,8 @@ impl Drop for Slot {
 
 impl Client {
     /// Starts a task that finishes interrupted calls of this client's [durable functions](Self::durable), 8 at a time.
+    /// Up to 64 calls with a long [step with items](crate::Steps::each) don't count.
+    ///
     /// After [`close`](Self::close), each of them stops after its current step, and another process goes on. A second
     /// call does nothing. The token needs the permission `finish`.
     ///
@@ -358,10 +375,10 @@ async fn resume(
     grant.kept_request = grant.kept_request.or_else(|| due.kept_request.clone());
     let traceparent = grant.traceparent.clone();
     slot.is_used = true;
+    let slot = Arc::new(slot);
     let attempt = async move {
-        match with_traceparent(traceparent, calls::attempt(&link, body, Granted { claim, grant, sent_at }, runner, run))
-            .await
-        {
+        let call = Granted { claim, grant, sent_at, slot: Arc::downgrade(&slot) };
+        match with_traceparent(traceparent, calls::attempt(&link, body, call, runner, run)).await {
             Ok(_) => finished.send_modify(|count| *count += 1),
             Err(CallError::Pending(pending)) if pending.waits_until().is_some() => {}
             Err(error) => {

@@ -412,7 +412,7 @@ pub(crate) fn ms(duration: Duration) -> u32 {
     u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }
 
-fn name_of(command: &Command) -> &'static str {
+pub(crate) fn name_of(command: &Command) -> &'static str {
     match command {
         Command::Claim(_) | Command::ClaimWithOptions(_) | Command::ClaimAtLevel(_) => "claim",
         Command::Begin(_) => "begin",

@@ -55,6 +55,11 @@ impl From<Command> for Report {
 }
 
 impl Report {
+    #[cfg(feature = "serde")]
+    pub(crate) fn command(&self) -> &Command {
+        &self.command
+    }
+
     /// Cancelling it loses nothing, and it can be repeated.
     pub(crate) async fn send(
         &mut self,
@@ -207,8 +212,8 @@ async fn release_of_grant(
 ) -> Result<Option<Command>, Error> {
     let evidence = "the caller was gone before the claim was answered: nothing was started";
     let ttl_ms = request.ttl_ms.or(Some(ms(link.options.attempt)));
-    // A step can't be staged, so it is never repeated.
-    let may_repeat = may_repeat && request.step_of.is_none();
+    // Neither a step nor an item can be staged, so they are never repeated.
+    let may_repeat = may_repeat && request.step_of.is_none() && request.item_of.is_none();
     let mut repeat = v1::ClaimRequest { wait_ms: None, staged: Some(true), ttl_ms, ..request.clone() };
     link.options.name_claim(&mut repeat);
     let named = repeat.record.clone();

@@ -66,6 +66,14 @@ impl Scene {
         Ok(())
     }
 
+    /// If the answer to one of these commands is to be lost, that of their batch is.
+    #[cfg(feature = "serde")]
+    pub(crate) fn before_batch(&self, mut commands: impl Iterator<Item = &'static str>) {
+        if commands.any(|command| self.take(command)) {
+            self.arm("batch");
+        }
+    }
+
     pub(crate) async fn before_report(&self, link: &Link, report: &Command) -> Result<(), Error> {
         let (record, fence) = match report {
             Command::Complete(request) => (&request.record, request.fence),

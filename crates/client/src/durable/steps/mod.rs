@@ -5,7 +5,10 @@ mod kinds;
 
 use std::{fmt, marker::PhantomData, sync::Arc};
 
-pub use self::kinds::OptionalSteps;
+pub use self::{
+    each::{Items, LimitedSteps},
+    kinds::OptionalSteps,
+};
 use super::{Attempt, Awaited, StepName};
 use crate::{StepError, StepFailure, stored::item_ids::ItemIds};
 

@@ -1,12 +1,15 @@
 //! The errors of a call.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, SystemTime},
+};
 
 use semel_core::refusal::Code;
 use semel_proto::v1;
 use serde_json::Value;
 
-use crate::{Declined, Done, Error, StepError, values::outcome::system_time};
+use crate::{Counts, Declined, Done, Error, StepError, values::outcome::system_time};
 
 const RETRY_AFTER_MIN: Duration = Duration::from_secs(1);
 
@@ -51,6 +54,7 @@ pub struct Pending {
     wait: Option<Box<Wait>>,
     state: Option<&'static str>,
     due_in_ms: Option<u32>,
+    counts: BTreeMap<String, Counts>,
 }
 
 /// What the store has said about an open call.
@@ -61,6 +65,7 @@ pub(crate) struct OpenCall {
     pub(crate) waiting: Option<Box<v1::Waiting>>,
     pub(crate) activity: Option<String>,
     pub(crate) retry_after_ms: Option<u32>,
+    pub(crate) step_items: Vec<v1::StepItems>,
 }
 
 /// The source of [`StepError::Failed`] after a panic.
@@ -112,6 +117,12 @@ impl Pending {
         self.wait.as_ref()?.data.as_ref()
     }
 
+    /// From [`Durable::result`](crate::Durable::result): the counts of each [step with items](crate::Steps::each) that
+    /// has begun, by its name. Steps that share a name are added up.
+    pub fn counts(&self) -> &BTreeMap<String, Counts> {
+        &self.counts
+    }
+
     /// When to ask again.
     pub fn retry_after(&self) -> Duration {
         // While an attempt runs, the store's hint is the rest of its lease, and most attempts end far sooner.
@@ -131,10 +142,12 @@ impl CallError {
     }
 
     pub(crate) fn open(cause: StepError, call: OpenCall) -> Self {
-        let OpenCall { is_accepted, held, waiting, activity, retry_after_ms: due_in_ms } = call;
+        let OpenCall { is_accepted, held, waiting, activity, retry_after_ms: due_in_ms, step_items } = call;
+        let counts =
+            step_items.into_iter().map(|it| (it.step, Counts { done: it.done, declined: it.declined })).collect();
         let wait = waiting.map(|waiting| Box::new(Wait::from(*waiting)));
         let state = ["queued", "running", "waiting", "held"].into_iter().find(|word| activity.as_deref() == Some(word));
-        Self::Pending(Pending { cause: Box::new(cause), is_accepted, held, wait, state, due_in_ms })
+        Self::Pending(Pending { cause: Box::new(cause), is_accepted, held, wait, state, due_in_ms, counts })
     }
 
     /// For an error of the store after which the call is open, unless its key was cancelled.

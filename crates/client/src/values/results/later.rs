@@ -21,7 +21,7 @@ pub(crate) async fn watching_waits<F: Future>(future: F) -> (F::Output, bool) {
 /// [wake](crate::Client::wake).
 ///
 /// Return it from a `retry` step, a `resend` step or a check. From a `once` step it means "sent, outcome unknown", and
-/// needs a check.
+/// needs a check. From the [items](crate::Items) of `each`, it pauses that step.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("the step has no outcome yet")]
 pub struct Later {

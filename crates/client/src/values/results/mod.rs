@@ -1,6 +1,7 @@
 //! The results of steps and of their calls, as stored outcomes. `stored/FORMAT.md` defines them.
 
 pub(crate) mod call_error;
+mod counts;
 mod declined;
 mod error;
 mod later;
@@ -14,6 +15,7 @@ use serde::de::DeserializeOwned;
 
 pub use self::{
     call_error::{CallError, Pending},
+    counts::Counts,
     declined::Declined,
     error::{IntoFailure, StepError, StepFailure},
     later::{Later, NeedsPerson, NoEffect},
