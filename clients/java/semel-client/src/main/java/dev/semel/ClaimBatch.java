@@ -3,7 +3,6 @@ package dev.semel;
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.exception.LeaseLostException;
-import dev.semel.exception.NeedsPersonException;
 import dev.semel.exception.SemelException;
 import dev.semel.exception.UnrecordedException;
 import dev.semel.internal.Log;
@@ -60,10 +59,6 @@ final class ClaimBatch implements AutoCloseable {
     private record Pending(Report report, JsonNode item) {
     }
 
-    static JsonNode item(String verb, JsonNode command) {
-        return Wire.object().set(verb, command);
-    }
-
     /**
      * Makes sure that these claims have just begun, unless they are cancelled. Its call also reports the earlier
      * ones, and begins those that may follow without a call.
@@ -96,24 +91,16 @@ final class ClaimBatch implements AutoCloseable {
         return cancelled.contains(claim);
     }
 
-    /**
-     * Whether a rerun repeats the row. A recovering one waits, because {@code begin} checks its resend window. So does
-     * a step's item, which the store refuses once its call is stopped or paused.
-     */
+    /** Whether a rerun repeats the row. A recovering one waits, because {@code begin} checks its resend window. */
     private static boolean mayBeginAhead(Grant claim) {
         OnFailure method = Wire.onFailure(claim.grant).orElse(OnFailure.HOLD);
-        return (method == OnFailure.RESEND || method == OnFailure.RETRY) && !claim.isRecovering() && !claim.isItem;
+        return (method == OnFailure.RESEND || method == OnFailure.RETRY) && !claim.isRecovering();
     }
 
     void complete(Grant claim) {
-        complete(claim, done);
-    }
-
-    void complete(Grant claim, Outcome outcome) {
-        ObjectNode command = claim.completeCommand(Outcomes.toJson(outcome));
-        Report report =
-                new Report(claim, "complete", outcome, sender -> claim.sendCompletion(sender, command.deepCopy()));
-        reports.put(claim, new Pending(report, item("complete", command)));
+        ObjectNode command = claim.completeCommand(Outcomes.toJson(done));
+        Report report = new Report(claim, "complete", done, sender -> claim.sendCompletion(sender, command.deepCopy()));
+        reports.put(claim, new Pending(report, Wire.item("complete", command)));
     }
 
     void release(Grant claim, String evidence) {
@@ -121,14 +108,13 @@ final class ClaimBatch implements AutoCloseable {
     }
 
     void suspend(Grant claim, Throwable error) {
-        String reason = Throwables.unwrap(error) instanceof NeedsPersonException why
-                ? why.getMessage() : client.reasonFor(error) + Throwables.adviceOnHidden(error);
+        String reason = client.reasonFor(error) + Throwables.adviceOnHidden(error);
         report(claim, "suspend", claim.suspendCommand(reason, Throwables.hasEnded(error)));
     }
 
     private void report(Grant claim, String verb, JsonNode command) {
         Report report = new Report(claim, verb, null, sender -> sender.send(verb, command));
-        reports.put(claim, new Pending(report, item(verb, command)));
+        reports.put(claim, new Pending(report, Wire.item(verb, command)));
     }
 
     /** Sends the reports, and releases every claim that has none. */
@@ -222,7 +208,7 @@ final class ClaimBatch implements AutoCloseable {
     }
 
     private static List<JsonNode> items(String verb, List<Grant> some) {
-        return some.stream().map(claim -> item(verb, claim.extendCommand())).toList();
+        return some.stream().map(claim -> Wire.item(verb, claim.extendCommand())).toList();
     }
 
     private void extended(List<Grant> some, double sentAt, String verb, List<JsonNode> all) {

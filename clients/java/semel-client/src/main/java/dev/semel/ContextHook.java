@@ -9,6 +9,9 @@ public interface ContextHook<T> {
     /** Called on the caller's thread. Returns a value of up to 8 KiB as JSON, or null if there is no context. */
     T capture();
 
-    /** Runs the work on this thread within the context. It is an attempt, or a thread of {@link Steps#map}. */
+    /**
+     * Runs the work on this thread within the context. It is an attempt, a thread of {@link Steps#map}, or an item of
+     * {@link Steps#each} with a limit above 1.
+     */
     void run(T context, Runnable work) throws Exception;
 }

@@ -51,14 +51,22 @@ final class DurableAttempt extends Attempt<CallProtocol> {
             Cause.ORDER, "a step's result arrived from an earlier attempt",
             Cause.STALLED, "a refusal has waited too long for a step beside it");
 
-    /** Whether no further step may start. */
-    final BooleanSupplier mustHandOver;
+    final Host host;
     /** Runs the function. */
     private volatile Thread thread;
     // Guarded by the lock.
     private Failure failure;
     /** Whether the function has returned a result that is yet to be recorded. */
     private boolean hasSucceeded;
+
+    /**
+     * The caller or the worker that makes the attempt.
+     *
+     * @param mustHandOver whether no further step may start
+     * @param stepAside tells a worker that its call has begun a step with items
+     */
+    record Host(BooleanSupplier mustHandOver, boolean isWorker, Runnable stepAside) {
+    }
 
     /** The attempt whose code is running, and the step whose function that is, or null. */
     record Place(DurableAttempt attempt, Lane step) {
@@ -81,9 +89,9 @@ final class DurableAttempt extends Attempt<CallProtocol> {
         }
     }
 
-    DurableAttempt(SemelClient client, ClaimAnswer granted, BooleanSupplier mustHandOver) {
+    DurableAttempt(SemelClient client, ClaimAnswer granted, Host host) {
         super(client, granted, new CallProtocol(termsOf(granted)));
-        this.mustHandOver = mustHandOver;
+        this.host = host;
         add(call);
     }
 
@@ -220,7 +228,7 @@ final class DurableAttempt extends Attempt<CallProtocol> {
     /** Passes each action to its lane, except those that are for the calling thread. */
     @Override
     List<Action> handle(Consumer<CallProtocol> event, boolean isTick) {
-        if (mustHandOver.getAsBoolean()) {
+        if (host.mustHandOver().getAsBoolean()) {
             protocol.handOver();
         }
         List<Action> own = new ArrayList<>();

@@ -8,7 +8,9 @@ import dev.semel.internal.Wire;
 import dev.semel.internal.transport.Api;
 import java.time.Duration;
 import java.time.Instant;
+import java.util.HashMap;
 import java.util.Locale;
+import java.util.Map;
 import java.util.UUID;
 import java.util.stream.Stream;
 
@@ -28,9 +30,12 @@ record DurableCalls(SemelClient client) {
         boolean isDue = (state == State.QUEUED || state == State.WAITING) && answer.has("retry_after_ms");
         String why = until != null ? "it waits until " + until + ", or for a wake" : reason != null ? reason
                 : state == null ? "it is open" : "it is " + state.name().toLowerCase(Locale.ROOT);
+        Map<String, Steps.Counts> counts = new HashMap<>();
+        answer.path("step_items").forEach(one -> counts.put(
+                Wire.text(one, "step"), new Steps.Counts(one.path("done").asLong(), one.path("declined").asLong())));
         return new PendingException(why, held, isDue ? Wire.retryAfter(answer) : RETRY_DELAY, cause,
                 isAccepted || until != null || answer.path("accepted").asBoolean(),
-                until == null ? null : Instant.parse(until), answer.at("/waiting/data").textValue(), state);
+                until == null ? null : Instant.parse(until), answer.at("/waiting/data").textValue(), state, counts);
     }
 
     /** For a claim that was not granted, or a question for a result. Throws unless the call has finished. */

@@ -4,6 +4,7 @@ import static java.util.Objects.requireNonNull;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
+import dev.semel.DurableAttempt.Host;
 import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.DeclinedException;
 import dev.semel.exception.Effect;
@@ -30,7 +31,6 @@ import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
-import java.util.function.BooleanSupplier;
 import java.util.function.Supplier;
 
 /**
@@ -140,7 +140,7 @@ public final class DurableFunction<I, O> {
     }
 
     /** Claims a due call for a worker, and starts its attempt. Empty if another attempt has it. */
-    Optional<CompletableFuture<Outcome>> resume(JsonNode due, BooleanSupplier mustHandOver) {
+    Optional<CompletableFuture<Outcome>> resume(JsonNode due, Host worker) {
         ObjectNode claim = calls.newClaim(RecordId.fromJson(due.path("record")).command(), due.get("fingerprints"))
                 .put("steps", true).put("durable", true).put("resumes", true);
         ClaimAnswer claimed = calls.claimCall(claim, Duration.ZERO, false);
@@ -150,7 +150,7 @@ public final class DurableFunction<I, O> {
         // It belongs to the trace of its caller, and not to that of whoever runs the pass.
         Api run = claimed.run().continuing(claimed.json().path("traceparent").asText());
         return Optional.of(attempt(new ClaimAnswer(run, claimed.claim(), claimed.json(), claimed.clock()),
-                Wire.text(due, "kept_request"), mustHandOver));
+                Wire.text(due, "kept_request"), worker));
     }
 
     private Outcome submit(I input, Object key, Object principal, boolean isStart) {
@@ -176,15 +176,16 @@ public final class DurableFunction<I, O> {
                 // As during a shutdown. Another process may serve the retry.
                 throw new UnavailableException("this SemelClient is closed", Effect.NONE, Duration.ZERO, null);
             }
-            return claimAndRun(claim, client.reports()::isDrainEnding);
+            return claimAndRun(claim, new Host(client.reports()::isDrainEnding, false, () -> { }));
         }
         // A call inside a step is part of that step, which a worker finishes before it hands over.
-        BooleanSupplier mustHandOver =
-                outer.step() == null ? outer.attempt().mustHandOver : client.reports()::isDrainEnding;
-        return DurableSteps.link(outer.attempt(), client, names.all(), claim, () -> claimAndRun(claim, mustHandOver));
+        Host around = outer.attempt().host;
+        Host host = outer.step() == null ? around
+                : new Host(client.reports()::isDrainEnding, false, around.stepAside());
+        return DurableSteps.link(outer.attempt(), client, names.all(), claim, () -> claimAndRun(claim, host));
     }
 
-    private Outcome claimAndRun(ObjectNode claim, BooleanSupplier mustHandOver) {
+    private Outcome claimAndRun(ObjectNode claim, Host host) {
         ClaimAnswer claimed = null;
         try {
             claimed = calls.claimCall(claim, Duration.ZERO, false);
@@ -196,7 +197,7 @@ public final class DurableFunction<I, O> {
         }
         JsonNode answer = claimed.json();
         if (claimed.is("new")) {
-            return await(attempt(claimed, Wire.text(claim, "kept_request"), mustHandOver));
+            return await(attempt(claimed, Wire.text(claim, "kept_request"), host));
         }
         if (claim.has("start") && (claimed.is("completed") || answer.has("feature_level"))) {
             return Outcome.of(200, "application/json", "null");
@@ -212,8 +213,8 @@ public final class DurableFunction<I, O> {
     }
 
     /** {@code kept} counts only if the grant has no input from an earlier attempt. */
-    private CompletableFuture<Outcome> attempt(ClaimAnswer granted, String kept, BooleanSupplier handsOver) {
-        DurableAttempt attempt = new DurableAttempt(client, granted, handsOver);
+    private CompletableFuture<Outcome> attempt(ClaimAnswer granted, String kept, Host host) {
+        DurableAttempt attempt = new DurableAttempt(client, granted, host);
         DurableSteps source = new DurableSteps(attempt);
         Grant call = attempt.call.grant;
         Callable<Outcome> function = source.carry(() -> resultType.encode(body.run(new Steps(source, List.of()),

@@ -4,6 +4,8 @@ import java.util.ArrayList;
 import java.util.Collection;
 import java.util.Comparator;
 import java.util.HashMap;
+import java.util.HashSet;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
@@ -14,10 +16,17 @@ import java.util.Set;
  *
  * <p>A call whose last attempts have lapsed is a <i>suspect</i>, because it may have killed their processes. It runs
  * alone. Any crash gives every running call one lapse, so those with only one start together, apart from the rest.
- * While other calls are due too, suspects get about half of the time. Times are in milliseconds.
+ * While other calls are due too, suspects get about half of the time.
+ *
+ * <p>A mailing may run for hours. So a call gives up its slot a moment after it has begun a step with items, and goes
+ * on. Times are in milliseconds.
  */
 final class DurableSlots {
     static final int SLOTS = 8;
+    /** A step with items keeps its slot for this long, so that short ones stay within {@link #SLOTS}. */
+    static final long ASIDE_AFTER = 1000;
+    /** How many calls may run without a slot. Further ones keep theirs. */
+    private static final int MAX_ASIDE = 64;
     /** If there are several functions, this many slots are kept for those that have none. */
     private static final int RESERVED = 2;
     /** A suspect and another call wait this long for each other, for each lapse after the first, in case one hangs. */
@@ -27,6 +36,8 @@ final class DurableSlots {
 
     /** Each call, with the time at which it started. */
     private final Map<Call, Long> running = new HashMap<>();
+    /** The running calls that have begun a step with items, each with the time at which it gives up its slot. */
+    private final Map<Call, Long> aside = new LinkedHashMap<>();
     /** The suspect that waits for the running calls to end, or null. */
     private Call waiting;
     private Long suspectsSince;
@@ -44,7 +55,7 @@ final class DurableSlots {
 
     /** Whether a call of this function, one of so many, could start now. */
     synchronized boolean isOpenTo(Object function, int functions, long now) {
-        return isOpen(now) && hasRoom(function, functions);
+        return isOpen(now) && hasRoom(function, functions, now);
     }
 
     /** Gives slots to the calls that may start. */
@@ -53,7 +64,7 @@ final class DurableSlots {
         List<RecordId> ids = running.keySet().stream().map(Call::id).toList();
         List<Call> idle = due.stream().filter(call -> !ids.contains(call.id())).toList();
         for (Call call : isOpen(now) ? choose(idle, now) : List.<Call>of()) {
-            if (hasRoom(call.function(), functions)) {
+            if (hasRoom(call.function(), functions, now)) {
                 running.put(call, now);
                 taken.add(call);
             }
@@ -63,6 +74,22 @@ final class DurableSlots {
 
     synchronized void release(Call call) {
         running.remove(call);
+        aside.remove(call);
+    }
+
+    /** Returns whether this is the call's first step with items. */
+    synchronized boolean stepAside(Call call, long now) {
+        return running.containsKey(call) && aside.putIfAbsent(call, now + ASIDE_AFTER) == null;
+    }
+
+    synchronized int free(long now) {
+        return SLOTS - inSlots(now).size();
+    }
+
+    private Set<Call> inSlots(long now) {
+        Set<Call> calls = new HashSet<>(running.keySet());
+        aside.keySet().stream().filter(call -> now >= aside.get(call)).limit(MAX_ASIDE).forEach(calls::remove);
+        return calls;
     }
 
     private List<Call> choose(List<Call> due, long now) {
@@ -101,8 +128,9 @@ final class DurableSlots {
         return running.values().stream().allMatch(started -> now >= started + suspect.apart());
     }
 
-    private boolean hasRoom(Object function, int functions) {
-        boolean mustShare = functions > 1 && running.keySet().stream().anyMatch(call -> call.function() == function);
-        return running.size() < SLOTS - (mustShare ? RESERVED : 0);
+    private boolean hasRoom(Object function, int functions, long now) {
+        Set<Call> inSlots = inSlots(now);
+        boolean mustShare = functions > 1 && inSlots.stream().anyMatch(call -> call.function() == function);
+        return inSlots.size() < SLOTS - (mustShare ? RESERVED : 0);
     }
 }

@@ -36,8 +36,10 @@ import java.util.function.Function;
 /** What each kind of step does in a durable function. Any error but a refusal ends the attempt. */
 final class DurableStep<T> {
     private static final int MAX_LABEL_BYTES = 256;
-    /** The feature level that has steps with items. */
-    private static final int ITEMS_LEVEL = 9;
+    /** The feature level whose items run side by side. */
+    private static final int ITEMS_LEVEL = 10;
+    /** The most items that run side by side. The store has the same limit. */
+    private static final int MAX_LIMIT = 128;
     private static final long MIN_CHECK_PAUSE_MILLIS = 1000;
     private static final long MAX_CHECK_PAUSE_MILLIS = Duration.ofDays(28).toMillis();
 
@@ -100,13 +102,19 @@ final class DurableStep<T> {
     }
 
     /** {@code within} is null if an item must not be sent again. */
-    <I, E extends Exception> Steps.Counts each(Duration within, Iterable<I> items, Function<I, List<String>> id,
-            Steps.ItemAction<? super I, E> action) throws E {
+    <I, E extends Exception> Steps.Counts each(Duration within, Iterable<I> items, int limit,
+            Function<I, List<String>> id, Steps.ItemAction<? super I, E> action) throws E {
         this.<E>perform(Kind.EACH, "retry", () -> {
             refuseTransaction();
+            if (limit < 1 || limit > MAX_LIMIT) {
+                throw new ConfigurationException("Give steps.each a limit of 1 to " + MAX_LIMIT + ", not " + limit);
+            }
             var recovery = new RecoveryOptions(within == null ? OnFailure.HOLD : OnFailure.RESEND, within, null);
             lane.claim.put("needs_level", ITEMS_LEVEL).withObject("/step_of").put("each", true);
-            lane.work = () -> new ItemPass<I>(attempt, lane, recovery, action).through(items.iterator(), id);
+            lane.work = () -> {
+                attempt.host.stepAside().run();
+                return new ItemPass<>(attempt, lane, recovery, limit, items, id, action).run();
+            };
         });
         JsonNode counts = Wire.parse(lane.outcome.body());
         return new Steps.Counts(counts.path("done").asLong(-1), counts.path("declined").asLong(-1));

@@ -5,6 +5,7 @@ import com.fasterxml.jackson.databind.node.ObjectNode;
 import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.LaterException;
 import dev.semel.exception.PendingException;
+import dev.semel.internal.Background;
 import dev.semel.internal.Throwables;
 import dev.semel.StepState.Ending;
 import dev.semel.StepState.Kind;
@@ -22,12 +23,19 @@ import java.util.stream.Stream;
 /** The steps of one attempt, and its calls of other durable functions, which are steps too. */
 record DurableSteps(DurableAttempt attempt) {
     /** The store makes a call due when its inner call ends. This is for one in another tenant or cluster. */
-    private static final Duration INNER_WAIT = Duration.ofMinutes(1);
+    static final Duration INNER_WAIT = Duration.ofMinutes(1);
 
     void label(String name, Object value) {
         if (!attempt.protocol.terms.hasResult()) {
             attempt.call.grant.labels.add(name, value);
         }
+    }
+
+    /** A thread for items. It has the class loader of its creator, and no thread-local values. */
+    static Thread newThread(Runnable work) {
+        Thread thread = Background.detached(work, "semel-step");
+        thread.setContextClassLoader(Thread.currentThread().getContextClassLoader());
+        return thread;
     }
 
     /** Lets work on another thread belong to the attempt as this thread does. */

@@ -227,7 +227,7 @@ final class DurableWorker implements SemelClient.Worker {
         if (names.size() < functions.size() && await(isUnwanted, SHARE_PAUSE_NANOS)) {
             return MissingNode.getInstance();
         }
-        ObjectNode query = query(names, DurableSlots.SLOTS - slots.running().size());
+        ObjectNode query = query(names, slots.free(now()));
         FutureTask<JsonNode> answer = new FutureTask<>(() -> new DurableCalls(client).waitForDue(query));
         Background.detached(() -> {
             answer.run();
@@ -268,9 +268,10 @@ final class DurableWorker implements SemelClient.Worker {
     }
 
     private boolean resume(DurableSlots.Call call, JsonNode due, BooleanSupplier goesOn, Runnable onFinished) {
+        var host = new DurableAttempt.Host(() -> !goesOn.getAsBoolean(), true, () -> stepAside(call));
         try {
             // The attempt logs its own failure.
-            return functions.get(call.id().operation()).resume(due, () -> !goesOn.getAsBoolean())
+            return functions.get(call.id().operation()).resume(due, host)
                     .map(outcome -> outcome.thenRun(onFinished).whenComplete((done, error) -> {
                         slots.release(call);
                         noteChange();
@@ -281,6 +282,12 @@ final class DurableWorker implements SemelClient.Worker {
             }
             Log.warn("Could not take a call of " + call.id().operation() + ". " + e.getMessage());
             return false;
+        }
+    }
+
+    private void stepAside(DurableSlots.Call call) {
+        if (slots.stepAside(call, now())) {
+            Background.schedule(this::noteChange, TimeUnit.MILLISECONDS.toNanos(DurableSlots.ASIDE_AFTER));
         }
     }
 

@@ -32,7 +32,6 @@ final class Grant {
     final JsonNode proven;
     final OutcomeLabels labels;
     final boolean isStep;
-    final boolean isItem;
     final long fence;
     /** The fence of the attempt that wrote the receipt, for a step's completion to report. */
     volatile Long receiptFence;
@@ -49,7 +48,6 @@ final class Grant {
         this.proven = grant.has("proof")
                 ? Wire.object().<ObjectNode>setAll((ObjectNode) request).without(PAYLOADS) : null;
         this.isStep = request.has("step_of");
-        this.isItem = request.has("item_of");
         this.fence = Wire.number(grant, "fence");
         this.labels = new OutcomeLabels(grant, request.path("labels"));
     }

@@ -1,21 +1,24 @@
 package dev.semel;
 
-import static dev.semel.ImportRound.MAX_BATCH_SIZE;
 import static java.util.Objects.requireNonNull;
 
 import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
+import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.SemelException;
 import dev.semel.internal.Throwables;
 import dev.semel.internal.Wire;
 import dev.semel.internal.stored.DownstreamUuid;
+import dev.semel.internal.stored.EmptyFields;
 import dev.semel.internal.transport.Api;
+import dev.semel.internal.values.Rows;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.EnumMap;
 import java.util.Iterator;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.UUID;
 import java.util.function.BiConsumer;
 import java.util.function.Consumer;
@@ -25,8 +28,12 @@ import java.util.function.Consumer;
  * A crash leaves only the rows of the current write indeterminate. Only one batch is held in memory.
  * Under {@link OnFailure#RESEND} and {@link OnFailure#RETRY}, about a second's worth of writes share a call, and the
  * next run repeats them after a crash.
+ *
+ * <p>A batch is read before its first write. If that changes an earlier row, as with a reused object or a cursor, the
+ * import throws a {@link ConfigurationException}. Give it a copy of each row, or a batch size of 1.
  */
 public final class Importer<R> {
+    private static final int MAX_BATCH_SIZE = 256;
     /** A batch ends early at this size of kept requests, so that its claims fit into one call. */
     private static final int MAX_BATCH_KEPT_BYTES = 1 << 20;
     private static final long POLL_NANOS = 250_000_000;
@@ -68,6 +75,23 @@ public final class Importer<R> {
         void write(T rows) throws E;
     }
 
+    private record Pending<R>(R value, ObjectNode claim) {
+    }
+
+    private record Owned<R>(R value, ObjectNode command, Grant claim) {
+        boolean isRepeat() {
+            return claim.isRecovering() && claim.grant.path("attempt").asInt() > 1;
+        }
+
+        Pending<R> nextAttempt() {
+            return new Pending<>(value, command.deepCopy().put("attempt_id", UUID.randomUUID().toString()));
+        }
+
+        Row<R> row() {
+            return new Row<>(value, claim.downstreamKey(), claim.fence);
+        }
+    }
+
     public static <R> Builder<R> builder(SemelClient client) {
         return new Builder<>(client);
     }
@@ -83,13 +107,14 @@ public final class Importer<R> {
         return new Run<>(batchSize, sink).importAll(rows.iterator());
     }
 
-    private final class Run<E extends Exception> extends ImportRound<R, E> {
+    private final class Run<E extends Exception> {
+        private final int rowsPerWrite;
         private final Sink<List<Row<R>>, E> sink;
         private final Map<ImportStatus, Long> counts = new EnumMap<>(ImportStatus.class);
         private final List<Result<R>> results = new ArrayList<>();
 
         Run(int rowsPerWrite, Sink<List<Row<R>>, E> sink) {
-            super(client, rowsPerWrite);
+            this.rowsPerWrite = rowsPerWrite;
             this.sink = sink;
         }
 
@@ -108,14 +133,22 @@ public final class Importer<R> {
 
         private List<Pending<R>> readBatch(Iterator<? extends R> rows) {
             List<Pending<R>> batch = new ArrayList<>();
+            List<RecordId> ids = new ArrayList<>();
             int keptBytes = 0;
-            for (int read = 0; read < batchSize && keptBytes < MAX_BATCH_KEPT_BYTES && rows.hasNext(); read++) {
+            // So many rows of the batch came before the latest read. A cursor moves in hasNext.
+            int exposed = 0;
+            for (int read = 0; read < batchSize && keptBytes < MAX_BATCH_KEPT_BYTES; read++) {
+                exposed = batch.size();
+                if (read > 0 && !rows.hasNext()) {
+                    break;
+                }
                 R row = rows.next();
                 try {
-                    RunRequest run = RunRequest.ofMessage(r -> request.accept(row, r));
+                    RunRequest run = requestOf(row);
                     ObjectNode claim = client.prepare(run.requireNoReceipt());
                     keptBytes += claim.has("kept_request") ? Wire.bytes(claim.get("kept_request")).length : 0;
                     batch.add(new Pending<>(row, claim));
+                    ids.add(run.id());
                 } catch (IllegalArgumentException | SemelException e) {
                     if (e instanceof SemelException semel && !semel.code().equals("request_too_large")) {
                         throw e;
@@ -123,7 +156,32 @@ public final class Importer<R> {
                     results.add(new Result<>(row, ImportStatus.INVALID, e.getMessage()));
                 }
             }
+            for (int at = 0; at < exposed; at++) {
+                requireIntact(batch.get(at), ids.get(at), at == 0);
+            }
             return batch;
+        }
+
+        private RunRequest requestOf(R row) {
+            return RunRequest.ofMessage(r -> request.accept(row, r));
+        }
+
+        /** Such a row would be written with the values of a later one. One payload stands for those of its batch. */
+        private void requireIntact(Pending<R> row, RecordId id, boolean comparesPayload) {
+            RuntimeException cause = null;
+            try {
+                RunRequest again = requestOf(row.value());
+                if (!Rows.isReadOnce(row.value()) && again.id().equals(id) && (!comparesPayload
+                        || client.prepare(again).get("fingerprints").equals(row.claim().get("fingerprints")))) {
+                    return;
+                }
+            } catch (RuntimeException e) {
+                cause = e;
+            }
+            var error = new ConfigurationException("Reading the next row of the import changes an earlier one, as a "
+                    + "reused object, a cursor or an iterator does. Pass a copy of each row, or set batchSize(1).");
+            Optional.ofNullable(cause).ifPresent(error::addSuppressed);
+            throw error;
         }
 
         private void importBatch(List<Pending<R>> batch) throws E {
@@ -143,8 +201,42 @@ public final class Importer<R> {
             }
         }
 
-        @Override
-        void write(ClaimBatch batch, List<Owned<R>> claimed) throws E {
+        private List<Pending<R>> claimAndWrite(List<Pending<R>> pending) throws E {
+            pending.forEach(row -> client.reports().admit(RecordId.fromJson(row.claim().get("record"))));
+            Clock clock = client.newClock();
+            List<JsonNode> items = pending.stream().map(row -> Wire.item("claim", row.claim())).toList();
+            Iterator<JsonNode> answers = client.api().batch(items, false).iterator();
+            List<Pending<R>> busy = new ArrayList<>();
+            List<Owned<R>> owned = new ArrayList<>();
+            for (Pending<R> row : pending) {
+                JsonNode first = answers.next();
+                JsonNode item = !EmptyFields.listAsFormer(row.claim(), first.path("claim")) ? first
+                        : Wire.item("claim", client.api().call("claim", row.claim()));
+                switch (item.path("claim").path("answer").asText()) {
+                    case "new" -> owned.add(new Owned<>(
+                            row.value(), row.claim(), new Grant(client.api(), row.claim(), item.get("claim"))));
+                    case "in_progress" -> busy.add(row);
+                    default -> results.add(skipped(row.value(), item));
+                }
+            }
+            if (rowsPerWrite == 1 && owned.stream().filter(Owned::isRepeat).count() > 1) {
+                // A kill uses up an attempt of every recovering row that is claimed. So these are released and claimed
+                // singly, or a row that always kills the process would get the rows after it held.
+                new ClaimBatch(client, owned.stream().map(Owned::claim).toList(), clock).close();
+                for (Owned<R> row : owned) {
+                    busy.addAll(claimAndWrite(List.of(row.nextAttempt())));
+                }
+            } else if (!owned.isEmpty()) {
+                try (ClaimBatch batch = new ClaimBatch(client, owned.stream().map(Owned::claim).toList(), clock)) {
+                    for (int at = 0; at < owned.size(); at += rowsPerWrite) {
+                        write(batch, owned.subList(at, Math.min(owned.size(), at + rowsPerWrite)));
+                    }
+                }
+            }
+            return busy;
+        }
+
+        private void write(ClaimBatch batch, List<Owned<R>> claimed) throws E {
             batch.begin(claimed.stream().map(Owned::claim).toList());
             List<Owned<R>> group = new ArrayList<>();
             for (Owned<R> row : claimed) {
@@ -158,8 +250,7 @@ public final class Importer<R> {
                 return;
             }
             try {
-                sink.write(group.stream()
-                        .map(row -> new Row<>(row.value(), row.claim().downstreamKey(), row.claim().fence)).toList());
+                sink.write(group.stream().map(Owned::row).toList());
             } catch (Throwable e) {
                 if (!Throwables.provesNoEffect(e)) {
                     group.forEach(row -> batch.suspend(row.claim(), e));
@@ -176,11 +267,6 @@ public final class Importer<R> {
                 batch.complete(row.claim());
                 results.add(new Result<>(row.value(), ImportStatus.IMPORTED, ""));
             }
-        }
-
-        @Override
-        void skip(R row, JsonNode item) {
-            results.add(skipped(row, item));
         }
 
         private Result<R> skipped(R row, JsonNode item) {
@@ -217,7 +303,10 @@ public final class Importer<R> {
             this.client = requireNonNull(client, "client");
         }
 
-        /** Gives a row its operation, key and payload. Take the key from the row's content, not its position. */
+        /**
+         * Gives a row its operation, key and payload. Take them from the row's content, not its position: this is
+         * called twice for a row, to see whether a later read has changed it.
+         */
         public Builder<R> request(BiConsumer<R, RunRequest.Builder> request) {
             this.request = request;
             return this;

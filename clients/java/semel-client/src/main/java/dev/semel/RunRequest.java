@@ -74,6 +74,10 @@ public final class RunRequest {
         return of(mutation.andThen(builder -> builder.messageId(builder.key)));
     }
 
+    RecordId id() {
+        return id;
+    }
+
     Duration maxWait() {
         return maxWait;
     }

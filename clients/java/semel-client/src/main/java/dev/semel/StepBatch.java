@@ -2,7 +2,6 @@ package dev.semel;
 
 import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.DeclinedException;
-import dev.semel.internal.Background;
 import dev.semel.internal.Throwables;
 import dev.semel.internal.jdbc.JpaSession;
 import java.util.ArrayList;
@@ -89,13 +88,13 @@ final class StepBatch {
             end.complete(null);
         };
         try {
-            Background.detached(() -> {
+            DurableSteps.newThread(() -> {
                 try {
                     end.complete(work.call());
                 } catch (Throwable e) {
                     fail.accept(e);
                 }
-            }, "semel-step").start();
+            }).start();
         } catch (OutOfMemoryError e) {
             fail.accept(e);
         }

@@ -6,6 +6,7 @@ import com.fasterxml.jackson.core.type.TypeReference;
 import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.DeclinedException;
 import dev.semel.internal.stored.DownstreamUuid;
+import java.io.Serializable;
 import java.lang.reflect.Type;
 import java.math.BigInteger;
 import java.sql.SQLException;
@@ -75,7 +76,7 @@ public final class Steps {
      * The outcomes of the items of {@link #each}, in all attempts together. If a person has resolved the step without
      * its counts, reading one throws a {@link ConfigurationException}.
      */
-    public record Counts(long done, long declined) {
+    public record Counts(long done, long declined) implements Serializable {
         @Override
         public long done() {
             return known(done);
@@ -120,34 +121,54 @@ public final class Steps {
     /**
      * One step that runs the action at most once for each of any number of items, one after the other.
      *
-     * <p>Each attempt reads the items anew, and skips those that have an outcome. A {@link DeclinedException} is
-     * counted, and a {@code NoEffectException} pauses the step. After any other exception the item is held, and the
-     * others go on. The step ends when every item has an outcome.
+     * <p>Each attempt reads the items anew, and skips those that have an outcome. An item is like a {@link #once} step,
+     * but the others go on if it fails. A {@link DeclinedException} is counted. After a {@code NoEffectException} the
+     * item is tried again, and after any other exception it is held. The step ends when every item has an outcome.
+     *
+     * <p>An item runs on this thread, and ends before the next is read, so the iterator may reuse one object. If the
+     * iterator throws a {@code LaterException}, the step pauses.
      *
      * <pre>{@code
      * Steps.Counts counts = steps.each("mail", users, User::id, (user, key) -> mailer.send(user));
      * }</pre>
      *
      * @param id gives an item's id as {@link #forItem} takes it, or a list of such. One that occurs twice runs once.
+     *     If the two items differ in a field that is not transient, the call is held after the others have run.
      */
     public <I, E extends Exception> Counts each(
             String name, Iterable<I> items, Function<? super I, ?> id, ItemAction<? super I, E> action) throws E {
-        return runEach(name, null, items, id, action);
+        return each(name, items, 1, id, action);
+    }
+
+    /**
+     * A step with items that run on up to {@code limit} threads. The limit is 1 to 128, and a deploy may change it.
+     *
+     * <p>Above 1, items are read ahead. The step fails if that changes one, as with a reused object or a cursor.
+     */
+    public <I, E extends Exception> Counts each(String name, Iterable<I> items, int limit,
+            Function<? super I, ?> id, ItemAction<? super I, E> action) throws E {
+        return runEach(name, null, items, limit, id, action);
     }
 
     /** A step with items that are sent again after a failure, as by {@link #resend}. */
     public <I, E extends Exception> Counts each(String name, Duration within, Iterable<I> items,
             Function<? super I, ?> id, ItemAction<? super I, E> action) throws E {
-        return runEach(name, requireNonNull(within, "within"), items, id, action);
+        return each(name, within, items, 1, id, action);
     }
 
-    private <I, E extends Exception> Counts runEach(String name, Duration within, Iterable<I> items,
+    /** A step with items that are sent again after a failure, and run on up to {@code limit} threads. */
+    public <I, E extends Exception> Counts each(String name, Duration within, Iterable<I> items, int limit,
+            Function<? super I, ?> id, ItemAction<? super I, E> action) throws E {
+        return runEach(name, requireNonNull(within, "within"), items, limit, id, action);
+    }
+
+    private <I, E extends Exception> Counts runEach(String name, Duration within, Iterable<I> items, int limit,
             Function<? super I, ?> id, ItemAction<? super I, E> action) throws E {
         Function<I, List<String>> texts = item -> {
             Object given = id.apply(item);
             return given instanceof List<?> parts ? parts.stream().map(Steps::idText).toList() : List.of(idText(given));
         };
-        return step(name, Void.class, false).each(within, items, texts, requireNonNull(action, "action"));
+        return step(name, Void.class, false).each(within, items, limit, texts, requireNonNull(action, "action"));
     }
 
     /**

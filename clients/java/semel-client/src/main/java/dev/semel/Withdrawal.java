@@ -56,8 +56,9 @@ final class Withdrawal {
                 record = read(sender);
             }
         }
-        // A step cannot be staged, so a repeat whose release is lost would hold it. A call would lack its input.
-        if (record.isPresent() || !isRecent || claim.has("step_of") || claim.has("durable")) {
+        // A step or an item cannot be staged, so a repeat whose release is lost would hold it. A call would lack its
+        // input.
+        if (record.isPresent() || !isRecent || claim.has("step_of") || claim.has("item_of") || claim.has("durable")) {
             return record.filter(this::isOwn);
         }
         JsonNode repeat = claim.deepCopy().put("staged", true)

@@ -48,7 +48,7 @@ public final class HandlerDriver {
     private static final Duration WITHIN = Duration.ofHours(1);
     private static final int CONNECTIONS = 8;
     private static final List<String> SUPPORTS =
-            List.of("map", "calls", "later", "endings", "record", "context", "added", "holds");
+            List.of("map", "calls", "later", "endings", "record", "context", "added", "holds", "each");
     private static final Map<String, Class<?>> SHAPES = Map.of("base", Base.class, "optional", WithNote.class,
             "required", WithTax.class, "smaller", Smaller.class, "renamed", Renamed.class, "retyped", Retyped.class);
     private static final ThreadLocal<String> CONTEXT = new ThreadLocal<>();
@@ -184,7 +184,7 @@ public final class HandlerDriver {
             if (verb.equals("rethrow")) {
                 throw wrapped(lastError, order);
             }
-            if (!verb.matches("step|fork|spawn|label|block|added")) {
+            if (!verb.matches("step|fork|spawn|label|block|added|each")) {
                 return obey(order);
             }
             next = event("next");
@@ -204,6 +204,9 @@ public final class HandlerDriver {
             case "added" -> {
                 String item = order.path("item").asText("");
                 return (item.isEmpty() ? steps : steps.forItem(item)).added(order.get("name").asText()) ? "yes" : "no";
+            }
+            case "each" -> {
+                return each(steps, order);
             }
             case "label" -> steps.label(order.get("name").asText(), order.get("value").asText());
             case "fork" -> fork(steps, order.get("lanes"));
@@ -235,6 +238,23 @@ public final class HandlerDriver {
                 throw Throwables.unchecked(error.get());
             }
         }
+    }
+
+    private String each(Steps steps, JsonNode order) {
+        Duration pause = Duration.ofMillis(order.path("pause_ms").asLong());
+        Stream<String> end = Stream.<String>generate(() -> {
+            throw new LaterException(pause);
+        });
+        Iterable<String> items = Stream.concat(order.get("items").valueStream().map(JsonNode::asText),
+                pause.isZero() ? Stream.empty() : end)::iterator;
+        Function<String, String> id = item -> item.toLowerCase(Locale.ROOT);
+        Steps.ItemAction<String, RuntimeException> act = (item, key) -> obey(ask(UUID.randomUUID().toString(),
+                event("act").put("item", item).put("key", key).set("order", order.get("id"))));
+        String name = order.get("name").asText();
+        int limit = order.get("limit").asInt();
+        Steps.Counts counts = order.path("resend").asBoolean() ? steps.each(name, WITHIN, items, limit, id, act)
+                : steps.each(name, items, limit, id, act);
+        return counts.done() + "/" + counts.declined();
     }
 
     private void together(Steps steps, JsonNode order) {

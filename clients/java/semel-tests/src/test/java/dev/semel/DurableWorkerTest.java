@@ -82,6 +82,43 @@ class DurableWorkerTest extends DurableFixture {
         }
     }
 
+    @Test
+    void mailingsLeaveTheirSlotsToOtherCalls() throws Exception {
+        CountDownLatch mayEnd = new CountDownLatch(1);
+        var mailing = deploy(Void.class, (steps, none) -> "" + steps.each("mail", List.of(1), at -> at, (at, key) -> {
+            effects.add(key);
+            mayEnd.await();
+        }));
+        var healthy = functions.register("healthy", Void.class, String.class, (steps, none) -> "done");
+        IntStream.range(0, DurableSlots.SLOTS + 1).forEach(key -> mailing.start(null, key, "ann"));
+        functions.startWorker();
+        try {
+            Fixtures.await(() -> effects.size() == DurableSlots.SLOTS + 1);
+            healthy.start(null, "k", "ann");
+            assertThat(healthy.result("k", "ann", Fixtures.PATIENCE)).isEqualTo("done");
+        } finally {
+            mayEnd.countDown();
+        }
+    }
+
+    @Test
+    void upTo64CallsGiveUpTheirSlotsAfterASecond() {
+        DurableSlots slots = new DurableSlots();
+        List<Call> calls = IntStream.range(0, 65)
+                .mapToObj(key -> new Call(new RecordId(null, null, "f", "" + key), this, 0)).toList();
+        long now = 0;
+        for (Call call : calls) {
+            assertThat(slots.free(now)).isEqualTo(8);
+            assertThat(slots.take(List.of(call), 1, now)).containsExactly(call);
+            slots.stepAside(call, now);
+            assertThat(slots.free(now + 999)).isEqualTo(7);
+            now += 1000;
+        }
+        assertThat(slots.free(now)).isEqualTo(7);
+        slots.release(calls.getFirst());
+        assertThat(slots.free(now)).isEqualTo(8);
+    }
+
     /** Calls last up to a second here, so none has the excuse that its neighbour hangs. */
     @Test
     void aCallThatMayKillItsProcessRunsApartAndNoneStarves() {

@@ -4,6 +4,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
 import com.fasterxml.jackson.databind.JsonNode;
+import dev.semel.exception.ConfigurationException;
 import dev.semel.exception.NoEffectException;
 import dev.semel.exception.UnrecordedException;
 import dev.semel.junit.SemelExtension;
@@ -17,6 +18,8 @@ import java.util.concurrent.Callable;
 import java.util.stream.IntStream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.EnumSource;
 
 @ExtendWith(SemelExtension.class)
 class ImporterTest {
@@ -62,6 +65,20 @@ class ImporterTest {
         assertThat(written).containsExactly("a=1");
         assertThat(results).containsExactlyInAnyOrder("a=1 IMPORTED", "a=1 ALREADY_IMPORTED", "a=2 CONFLICT",
                 "=3 INVALID", "crashed INDETERMINATE", "skip NO_EFFECT");
+    }
+
+    @ParameterizedTest
+    @EnumSource
+    void rowsThatALaterReadChangesAreRefusedUnlessTheyComeOneAtATime(ChangingRows rows) {
+        Importer.Builder<Object> builder = Importer.builder(Fixtures.client()).request((row, r) -> r
+                .operation(operation).key("" + rows.idOf(row)).payload(rows == ChangingRows.SHARED_BUFFER ? row : 1));
+        List<Integer> sent = new ArrayList<>();
+        Importer.Sink<Importer.Row<Object>, RuntimeException> sink = row -> sent.add(rows.contentOf(row.value()));
+        assertThat(assertThrows(ConfigurationException.class, () -> builder.build().run(rows, sink)))
+                .hasMessageContaining("batchSize(1)");
+        assertThat(sent).isEmpty();
+        assertThat(builder.batchSize(1).build().run(rows, sink).isComplete()).isTrue();
+        assertThat(sent).isEqualTo(rows.contents());
     }
 
     @Test

@@ -20,7 +20,8 @@ import org.junit.jupiter.api.Test;
 class LayersTest {
     private static final List<Layer> LAYERS = List.of(
             new Layer("protocol", "Protocol CallProtocol PlainProtocol Piggyback StepState Terms Action Lease"),
-            new Layer("common", "exception.* internal.* ContextHook OnFailure Outcome RecordId SemelEvent"),
+            new Layer("common",
+                    "exception.* internal.* ContextHook OnFailure Outcome RecordId SemelEvent Steps$Counts"),
             new Layer("introspection", "internal.introspection.*"),
             new Layer("stored", "internal.stored.* Fingerprint"),
             new Layer("values", "internal.values.*"),
@@ -30,12 +31,12 @@ class LayersTest {
                     Attempt Checkpoint Claim ClaimAnswer ClaimBatch ClaimResult Clock Grant Handler KeyRequest KeyStatus
                     Lane OutcomeLabels RecoveryOptions Replay Report ReportQueue RunRequest RunResult SemelClient
                     SemelClientBuilder ShutdownHook Withdrawal Writes"""),
-            new Layer("helpers", "Importer ImportRound ImportStatus ImportSummary MessageConsumer SemelOpenTelemetry"),
+            new Layer("helpers", "Importer ImportStatus ImportSummary MessageConsumer SemelOpenTelemetry"),
             new Layer("receipts", """
                     JdbcReceipts ReceiptOwner ReceiptRun Resolver ResolverHandler ResolverRequest Verdict"""),
             new Layer("durable", """
                     Check DurableAttempt DurableCalls DurableFunction DurableFunctions DurableSlots DurableStep
-                    DurableSteps DurableWorker ItemPass OptionalSteps StepBatch Steps"""),
+                    DurableSteps DurableWorker ItemPass ItemSource ItemWrites OptionalSteps StepBatch Steps"""),
             new Layer("http", "MiddlewareSupport servlet.*"),
             new Layer("spring", "spring.*"),
             new Layer("testing", "junit.*"));
@@ -43,8 +44,10 @@ class LayersTest {
     private record Layer(String name, String members) {
         boolean has(JavaClass type) {
             List<String> listed = List.of(members.split("\\s+"));
-            String name = type.getName().replaceFirst("^dev.semel.", "").replaceFirst("[$].*", "");
-            return listed.contains(name) || listed.contains(name.replaceFirst("[^.]*$", "*"));
+            String nested = type.getName().replaceFirst("^dev.semel.", "");
+            String name = nested.replaceFirst("[$].*", "");
+            return listed.contains(nested) || listed.contains(name)
+                    || listed.contains(name.replaceFirst("[^.]*$", "*"));
         }
     }
 

@@ -1,8 +1,12 @@
 package dev.semel.exception;
 
+import dev.semel.Steps;
 import java.time.Duration;
 import java.time.Instant;
+import java.util.Collections;
+import java.util.Map;
 import java.util.Optional;
+import java.util.TreeMap;
 
 /**
  * A call of a durable function has not finished, and may have had effects. Never report it as a failure: a worker, or
@@ -17,6 +21,7 @@ public final class PendingException extends SemelException {
     private final Instant waitsUntil;
     private final String json;
     private final State state;
+    private final TreeMap<String, Steps.Counts> counts;
 
     /** What an open call is doing. */
     public enum State {
@@ -41,6 +46,12 @@ public final class PendingException extends SemelException {
     /** {@code waitsUntil} and {@code json} are null unless the call is waiting, and {@code state} if it is unknown. */
     public PendingException(String reason, String held, Duration retryAfter, Throwable cause, boolean isAccepted,
             Instant waitsUntil, String json, State state) {
+        this(reason, held, retryAfter, cause, isAccepted, waitsUntil, json, state, Map.of());
+    }
+
+    /** Also takes the {@link #counts}. */
+    public PendingException(String reason, String held, Duration retryAfter, Throwable cause, boolean isAccepted,
+            Instant waitsUntil, String json, State state, Map<String, Steps.Counts> counts) {
         super("pending", "The call has not finished (" + reason + "). "
                 + ("diverged".equals(held) ? "It is held (diverged); restore its steps, and put new ones behind "
                 + "steps.added."
@@ -53,6 +64,15 @@ public final class PendingException extends SemelException {
         this.waitsUntil = waitsUntil;
         this.json = json;
         this.state = state;
+        this.counts = new TreeMap<>(counts);
+    }
+
+    /**
+     * How far each {@code steps.each} that has begun has come, by the step's name. Steps that share a name are added
+     * up. Empty unless a function's {@code result} has thrown this.
+     */
+    public Map<String, Steps.Counts> counts() {
+        return Collections.unmodifiableMap(counts);
     }
 
     /** Empty if the store has not said. */

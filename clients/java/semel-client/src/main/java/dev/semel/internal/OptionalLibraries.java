@@ -7,6 +7,9 @@ public final class OptionalLibraries {
     public static final boolean SPRING_ORM = has("org.springframework.orm.jpa.EntityManagerHolder");
     /** Version 6 or later, under Spring. */
     public static final boolean HIBERNATE = SPRING_ORM && has("org.hibernate.event.spi.MergeContext");
+    /** Any version, with or without Spring. */
+    public static final boolean HIBERNATE_PROXIES = has("org.hibernate.proxy.HibernateProxy");
+    public static final boolean JPA = has("jakarta.persistence.Entity") || has("javax.persistence.Entity");
 
     private OptionalLibraries() {
     }

@@ -56,6 +56,11 @@ public final class Wire {
         return JSON.createObjectNode();
     }
 
+    /** A command as an item of a batch. */
+    public static JsonNode item(String verb, JsonNode command) {
+        return object().set(verb, command);
+    }
+
     public static byte[] bytes(JsonNode json) {
         try {
             return JSON.writeValueAsBytes(json);
