@@ -67,7 +67,7 @@ final class ItemWrites implements AutoCloseable {
         error.compareAndSet(null, cause);
     }
 
-    /** Sends the waiting reports and these claims. Returns no answers after a failure of the whole request. */
+    /** Sends the waiting reports and these claims. Returns no answers if that or an earlier write has failed. */
     List<Claimed> claim(List<ObjectNode> claims) {
         claims.forEach(claim -> client.reports().admit(RecordId.fromJson(claim.get("record"))));
         double sentAt;
@@ -75,7 +75,8 @@ final class ItemWrites implements AutoCloseable {
         turn.lock();
         try {
             sentAt = now();
-            answers = send(claims);
+            // A report that went alone may have failed meanwhile, and then its item is still open.
+            answers = error() != null && !claims.isEmpty() ? List.of() : send(claims);
         } finally {
             turn.unlock();
         }
