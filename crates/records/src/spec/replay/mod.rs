@@ -22,6 +22,7 @@ const RELEASES: &[(&str, RangeInclusive<u32>)] = &[
     ("0.6.0-3", 8..=8),
     ("0.7.0", 8..=9),
     ("0.7.0-2", 9..=9),
+    ("0.7.0-3", 9..=9),
 ];
 
 /// The answers that a check can be given without changing a hash.
