@@ -223,6 +223,12 @@ def test_items_are_told_apart_by_their_values(one, other, wrap):
     assert one == other or digest(wrap(one)) != digest(wrap(other))
 
 
+def test_items_that_are_too_large_to_compare_are_not_taken_for_equal(client):
+    payouts = [[*range(300), amount] for amount in (5, 7)]
+    call = client.durable("mailing")(lambda steps: steps.each("pay", lambda item, key: None, payouts, id=len))
+    assert fails(Pending, call).held == "step"
+
+
 def test_a_resumed_pass_claims_no_finished_item(client, monkeypatch):
     sent, claimed, claim = [], [], ItemWrites.claim
 

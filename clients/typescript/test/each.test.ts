@@ -211,6 +211,11 @@ it('tells items apart by their values', () => {
   const cycle = Object.defineProperty({ all: [] as object[] }, 'relation', { enumerable: true, get: mustNotRun });
   cycle.all.push(cycle, cycle);
   assert.equal(digestOf(cycle), digestOf(cycle));
+  const hidden = new (class Payout {})();
+  assert.deepEqual(
+    [cycle, hidden, { hidden }, {}].map((row) => digestOf(row) < 0),
+    [true, true, true, false],
+  );
 });
 
 /** A client that shows the commands of each batch before it sends them. */

@@ -115,7 +115,7 @@ export class Source<Item> {
     const [known, short] = this.#placeOf(row.key);
     const first = known.get(short);
     if (first == null) known.set(short, row.digest);
-    else if (first !== row.digest || isLazy(item)) {
+    else if (first !== row.digest || first < 0 || isLazy(item)) {
       step.logger.warn(
         `semel: the step "${step.name}" skips an item, because another has its id ${JSON.stringify(name)}`,
       );

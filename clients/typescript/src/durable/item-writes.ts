@@ -85,6 +85,8 @@ export class ItemWrites {
   #send(claims: ClaimCommand[]): Promise<{ sentAt: number; answers: unknown[] }> {
     const { transport, trace } = this;
     const send = async () => {
+      // A report that went alone has failed meanwhile, so its item is still open.
+      if (this.error && claims.length > 0) throw this.error;
       clearTimeout(this.#carryTimer);
       this.#carryTimer = undefined;
       const [reports, sentAt] = [this.#reports.splice(0), this.#now()];

@@ -5,10 +5,11 @@ import { types } from 'node:util';
 /** How many of a row's values are compared, the outermost first. An ORM entity may reach its whole database. */
 const VALUES_MAX = 256;
 
-/** A 48-bit hash of a row's values. It is never stored. */
+/** A 48-bit hash of a row's values, which is never stored. It is negative if some of them can't be seen. */
 export function digestOf(row: unknown): number {
   const values = [row];
   const texts: string[] = [];
+  let isWhole = true;
   // The list grows on the way.
   for (const value of values) {
     const data = dataOf(value);
@@ -20,9 +21,16 @@ export function digestOf(row: unknown): number {
       const [kind, members] = membersOf(data, VALUES_MAX - values.length);
       texts.push(`${kind} ${members.length}`);
       values.push(...members);
+      isWhole &&= values.length < VALUES_MAX && !(kind === '[]' && isInstance(data));
     }
   }
-  return hash('sha256', JSON.stringify(texts), 'buffer').readUIntBE(0, 6);
+  const digest = hash('sha256', JSON.stringify(texts), 'buffer').readUIntBE(0, 6);
+  return isWhole ? digest : -1 - digest;
+}
+
+/** An instance of a class may keep its values in private fields. */
+function isInstance(data: object): boolean {
+  return ![null, Object.prototype].includes(Object.getPrototypeOf(data));
 }
 
 /** `toJSON` shows the private values of a date or a decimal, and hides what an ORM knows about an entity. */

@@ -300,7 +300,8 @@ class Importer:
         check_time_function(self.created_at)
         report, items = ImportReport(), itertools.starmap(self._item, enumerate(rows, 1))
         while chunk := list(self._next_batch(items)):
-            self._check_intact(chunk[:-1])
+            # Only after the last row of a full batch has nothing been read.
+            self._check_intact(chunk[: self.batch_size - 1])
             self._finish(chunk, apply, settle)
             for item in chunk:
                 if item.status == "imported":

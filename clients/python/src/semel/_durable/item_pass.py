@@ -80,7 +80,7 @@ class Pass:
         self._pool, self._limit, self._resend_for_s = Pool(bool(attempt.host.runner), limit), limit, resend_for_s
         self._host, self._step, self._bell = attempt.host, lane.record["operation"], Bell(attempt.host)
         self._pause_s_max = WORKER_PAUSE_S_MAX if attempt.is_worker else CALLER_PAUSE_S_MAX
-        self._running: set[Row] = set()
+        self._running: set[Owned] = set()
         #: The items to claim before any further one.
         self._again: deque[Row] = deque()
 
@@ -176,25 +176,25 @@ class Pass:
         )
 
     async def _start(self, row: Row, item: Owned) -> None:
-        self._running.add(row)
+        self._running.add(item)
         if self._limit == 1:
             return await self._run_item(row, item)
         try:
             self._pool.start(lambda: self._run_item(row, item))
         except RuntimeError as error:  # The process can start no further thread.
             self._writes.report(item, "release", _UNSTARTED)
-            self._running.discard(row)
+            self._running.discard(item)
             self._source.error, self._has_stopped = error, True
 
     async def _run_item(self, row: Row, item: Owned) -> None:
-        started_at = time.monotonic()
+        started_at, was_retried, is_unstarted = time.monotonic(), row.is_retried, False
         try:
             if self._goes_on() and not self._pause_left_s() and self._writes.is_live(item):
                 await self._call(row.value, item.downstream_key)
                 self._writes.report(item, "complete", _DONE)
             else:
                 self._writes.report(item, "release", _UNSTARTED)
-                self._again.append(row)
+                is_unstarted = True
         except Declined as refusal:
             self._writes.report(item, "complete", {"outcome": outcome_of_refusal(refusal).to_wire()})
         except Exception as error:
@@ -206,8 +206,11 @@ class Pass:
             if self._limit == 1:
                 raise
         finally:
+            # Its next claim must follow its report, and the pass must not see it gone before it is back.
+            if is_unstarted or row.is_retried != was_retried:
+                self._again.append(row)
             self._ended += 1
-            self._running.discard(row)
+            self._running.discard(item)
             self._bell.ring()
 
     def _failed(self, row: Row, error: Exception, started_at: float) -> tuple[str, Answer]:
@@ -239,7 +242,6 @@ class Pass:
             self._pause = max((error, until), self._pause or (error, until), key=lambda pause: pause[1])
             if not row.is_retried and not is_lazy(row.value):
                 row.is_retried = True
-                self._again.append(row)
                 return
         log.warning("the item %r of the step %r had no effect: %s", row.name, self._step, error)
         self._error = self._error or NoEffect(f"the item {row.name!r}: {error.evidence}")

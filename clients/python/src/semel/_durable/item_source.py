@@ -26,7 +26,7 @@ class Row:
     #: The key of its record.
     key: str
     digest: int
-    #: Whether this pass has tried it before.
+    #: Whether it has got its second try in this pass, after a `Retry-After`.
     is_retried: bool = False
 
     @property
@@ -111,7 +111,7 @@ class Source:
         is_new, first = short not in self._known, self._known.get(short)
         if first is None:
             self._known[short] = row.digest
-        elif first != row.digest or is_lazy(value):
+        elif first != row.digest or first < 0 or is_lazy(value):
             log.warning("the step %r skips an item, because another one has its id %r", self._step, row.name)
             self.conflict = self.conflict or row.name
         return row if is_new else None

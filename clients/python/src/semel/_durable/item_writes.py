@@ -79,6 +79,9 @@ class ItemWrites:
         for claim in claims:
             await self._client._reports.before_claim(claim["record"], self._host.records.call, self._host.sleep)
         await self._bell.until(self._take_turn)
+        if self.error and claims:  # A report that went alone has failed meanwhile, so its item is still open.
+            self._is_sending = False
+            raise self.error
         sent_at, answers = self._now(), list[Answer]()
         try:
             answers = await self._send([{"claim": claim} for claim in claims], self._host.records, self._host.sleep)

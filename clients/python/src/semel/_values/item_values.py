@@ -16,7 +16,10 @@ _ORM_STATE = ("_state", "_prefetched_objects_cache", "_sa_instance_state")
 
 
 def digest(row: object) -> int:
-    """A hash of a row's values, which is valid in this process only. It runs no query."""
+    """A hash of a row's values, which is valid in this process only. It runs no query.
+
+    It is negative if it doesn't cover them all. Two rows with such a hash may still differ.
+    """
     values: list[Any] = [row]
     for at, value in enumerate(values):  # The list grows on the way.
         if isinstance(value, _SCALARS):
@@ -35,7 +38,8 @@ def digest(row: object) -> int:
             values[at] = value
         elif room:
             values.append(state)
-    return hash(repr(values))
+    number = abs(hash(repr(values)))
+    return number if len(values) < VALUES_MAX else ~number
 
 
 def is_lazy(row: object) -> bool:
