@@ -10,7 +10,7 @@ use futures_util::{
     FutureExt,
     future::{BoxFuture, join_all, select_all, try_join_all},
 };
-use semel::client::{Check, Checked, Durable, StepError, Steps, receipts::Receipts};
+use semel::client::{Check, Checked, Durable, Later, StepError, Steps, receipts::Receipts};
 use semel_runtime::entropy;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -73,7 +73,7 @@ impl Lanes {
             let (mut order, mut last_error) = (self.ask(lane, event, members).await, None);
             loop {
                 let result = match text(&order, "do") {
-                    "step" | "fork" | "label" | "block" | "spawn" | "forget" | "added" => {
+                    "step" | "fork" | "label" | "block" | "spawn" | "forget" | "added" | "each" => {
                         self.perform(steps, Some(lane), &order).await
                     }
                     "rethrow" => return Err(wrapped(last_error.expect("the lane has caught an error"), &order)),
@@ -91,6 +91,7 @@ impl Lanes {
         async move {
             match text(order, "do") {
                 "step" => return self.step(steps, lane, order).await,
+                "each" => return self.each(steps, order).await,
                 "call" => {
                     let (key, durable) = (text(order, "key"), self.durable.get().expect("it is registered"));
                     return Ok(durable.call(key, text(order, "principal"), Input { argument: key.to_owned() }).await?);
@@ -134,6 +135,27 @@ impl Lanes {
             result?;
         }
         Ok(())
+    }
+
+    async fn each(&'static self, steps: &Steps<Failure>, order: &Value) -> Result<String, Failure> {
+        let letters = list(&order["items"]).iter().filter_map(Value::as_str);
+        let mut items: Vec<_> = letters.map(|item| Ok((item.to_lowercase(), item.to_owned()))).collect();
+        let pause = duration(order, "pause_ms");
+        if !pause.is_zero() {
+            items.push(Err(Failure::Other(Later::new(pause).into())));
+        }
+        let act = |item: String, key: String| {
+            let members = json!({ "order": order["id"], "item": item, "key": key });
+            async move { obey(&self.ask(&entropy::uuid().hyphenated(), "act", members).await).map(drop) }.boxed()
+        };
+        let limit = order["limit"].as_u64().expect("the order has a limit");
+        let (name, steps) = (text(order, "name"), steps.limit(limit as usize));
+        let counts = if order["resend"] == true {
+            steps.resend_each(name, HOUR, items, act).await?
+        } else {
+            steps.each(name, items, act).await?
+        };
+        Ok(format!("{}/{}", counts.done, counts.declined))
     }
 
     async fn together(&'static self, steps: &Steps<Failure>, order: &Value) -> Result<(), Failure> {

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// `group` is `try_join_all`, and `race` is `select_all`. Rust can't make the `types` at run time.
-const SUPPORTS: [&str; 12] = [
+const SUPPORTS: [&str; 13] = [
     "map",
     "group",
     "race",
@@ -31,6 +31,7 @@ const SUPPORTS: [&str; 12] = [
     "context",
     "added",
     "holds",
+    "each",
 ];
 
 tokio::task_local!(static CONTEXT: Option<String>);
