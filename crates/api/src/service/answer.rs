@@ -26,6 +26,15 @@ use super::{
 };
 use crate::auth::{Permissions, TokenText};
 
+/// A page of a step's finished items.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Finished {
+    /// Their keys, without the step's downstream key.
+    pub keys: Vec<String>,
+    /// Where the next page begins.
+    pub cursor: Option<KeyedHash>,
+}
+
 /// The answer to a claim.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClaimAnswer {
@@ -79,7 +88,7 @@ pub struct AnswerRecovery {
     /// For a step with items: their counts, and how long none may begin, ms.
     pub items: Option<(semel_records::data::Items, u64)>,
     /// For such a step: the finished ones that its claim has asked for.
-    pub finished: Option<Box<super::view::items::Finished>>,
+    pub finished: Option<Box<Finished>>,
     /// For an open call whose result was asked for: the items that are done and declined, by the name of their step.
     pub step_items: std::collections::BTreeMap<String, (u32, u32)>,
     /// Set if the step's check must run first.

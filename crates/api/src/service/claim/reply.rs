@@ -18,12 +18,12 @@ use crate::{
         answer::{AnswerRecovery, Check, ClaimAnswer, Found, New, Reason, Replay},
         command::draft::{Draft, Resolved},
         identity::{former::identities, step_names::each, users::User},
+        read::items,
         replica::{Replica, Target, log::Log},
         request::{Checkpoint, ClaimRequest, EachRequest},
         view::{
             self,
             call::{held_call, is_promised, is_resumed, open_call, stored_call},
-            items,
             obstacle::obstacle_answer,
             steps::{add_earlier_steps, step_id, wants_receipt_fence},
             waiting::waiting,

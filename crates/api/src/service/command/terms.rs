@@ -1,7 +1,11 @@
 //! Decides which texts go into the search index, and which a search looks for. The index is in
 //! [`semel_records::rules::index::search`].
 
-use semel_core::{id::Uuid, limits, planted, refusal::Refusal};
+use semel_core::{
+    id::{Key, Operation, Uuid},
+    limits, planted,
+    refusal::Refusal,
+};
 use semel_records::{
     data::{Feature, OnFailure, OutcomeDetails, SearchTerm},
     rules::State,
@@ -11,7 +15,6 @@ use sha2::{Digest, Sha256};
 use crate::service::{
     replica::{Replica, Target, log::Log, names::Names},
     request::{ClaimRequest, EachRequest, Labels, Outcome},
-    view::items,
 };
 
 /// The labels that the proxy and the middleware give every request. Indexing them would make every record larger.
@@ -151,9 +154,14 @@ pub(crate) fn claim_terms(target: &Target, claim: &ClaimRequest, outcome: Option
     let labels = Labels::stored(claim.labels.as_map().clone().into_iter().filter(is_wanted).collect());
     let mut terms = terms(target, &labels, outcome, sends_key);
     if let Some(EachRequest::Item(step, ..)) = claim.recovery.each.as_deref() {
-        terms.push(items::term(&target.names, &step.operation, &step.key));
+        terms.push(items_term(&target.names, &step.operation, &step.key));
     }
     terms
+}
+
+/// The search term of a step's items. No normalized text has a line break.
+pub(crate) fn items_term(names: &Names, step: &Operation, key: &Key) -> SearchTerm {
+    names.term(&format!("items\n{}\n{}", step.as_str(), key.as_str()))
 }
 
 /// The labels and search terms that an outcome adds to its record, if any. `fence` is the reporter's.

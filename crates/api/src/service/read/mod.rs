@@ -2,6 +2,7 @@
 //!
 //! The other files serve the reads of many records.
 
+pub(super) mod items;
 pub(super) mod list;
 pub(super) mod lookup;
 pub(super) mod open_keys;

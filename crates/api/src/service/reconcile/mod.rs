@@ -13,7 +13,7 @@ use semel_core::{
 };
 use semel_records::{
     data::{self, Answer, Command, Forget, Investigate, Resolve, ResolverOptions, Standing, Started},
-    rules::{State, call::released, key::in_flight::owner_may_act_ms, restore::quarantine::stands_for_lost},
+    rules::{State, key::in_flight::owner_may_act_ms, restore::quarantine::stands_for_lost},
 };
 use semel_runtime::entropy;
 use semel_storage::seal::Field;
@@ -28,7 +28,7 @@ use super::{
     view::{
         self,
         advice::settling_order,
-        steps::{add_request, step_id, wants_receipt_fence},
+        steps::{add_request, judged_head, step_id, wants_receipt_fence},
     },
 };
 use crate::auth::{Caller, Method, Scope};
@@ -159,13 +159,6 @@ pub(crate) async fn forget(
         reason: request.reason.map(|reason| target.names.text(Field::Reason, &target.record, reason.as_str())),
     };
     changed(replica.propose_by(caller, Command::Forget(&forget).into()).await?)
-}
-
-/// The head that a verdict is about. That of a released step is not the stored one (R69).
-pub(super) fn judged_head(replica: &Replica<impl Log>, target: &Target) -> Option<Arc<data::Head>> {
-    let state = &*replica.records.read();
-    let stored = state.load(&target.record)?;
-    Some(released::reopened(state, &target.record.tenant, &stored, state.globals().time).map_or(stored, Arc::new))
 }
 
 /// The record's fence as it is at a version: a verdict's outcome is sealed with it. At another version the verdict is

@@ -1,12 +1,11 @@
 //! Converts stored records into their API form: it decrypts their fields, and derives their state at the time of the
 //! read.
 //!
-//! `steps`, `items`, `call` and `waiting` add what is shown of a durable function. `obstacle` and `advice` put refusals into
+//! `steps`, `call` and `waiting` add what is shown of a durable function. `obstacle` and `advice` put refusals into
 //! words.
 
 pub mod advice;
 pub(super) mod call;
-pub mod items;
 pub(super) mod obstacle;
 pub mod steps;
 pub(super) mod waiting;

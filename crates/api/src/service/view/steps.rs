@@ -23,7 +23,6 @@ use crate::{
             self,
             step_names::{known_step, may_see},
         },
-        reconcile::judged_head,
         replica::{Replica, Target, log::Log, names::Names},
         request::is_link,
         view,
@@ -66,6 +65,13 @@ pub(crate) fn add_steps(
         read::request_of(&*state, &target.record.tenant, terms, state.globals().time)
     };
     request.map_or(Ok(()), |request| add_request(replica, caller, (&target.names, &target.record), request, record))
+}
+
+/// The head that a verdict is about. That of a released step is not the stored one (R69).
+pub(crate) fn judged_head(replica: &Replica<impl Log>, target: &Target) -> Option<Arc<Head>> {
+    let state = &*replica.records.read();
+    let stored = state.load(&target.record)?;
+    Some(released::reopened(state, &target.record.tenant, &stored, state.globals().time).map_or(stored, Arc::new))
 }
 
 /// The inner call of a link whose call has ended. It may have a former name.

@@ -5,41 +5,25 @@
 
 use std::collections::BTreeMap;
 
-use semel_core::{
-    id::{Key, KeyedHash, Operation},
-    limits,
-    refusal::Refusal,
-};
+use semel_core::{id::KeyedHash, limits, refusal::Refusal};
 use semel_records::{
-    data::{Head, RecordRef, SearchTerm, Stored},
+    data::{Head, RecordRef, Stored},
     rules::State,
 };
 
-use super::steps::step_id;
+use super::search::Entries;
 use crate::{
     auth::Caller,
     service::{
-        read::search::Entries,
-        replica::{Replica, Target, log::Log, names::Names},
+        answer::Finished,
+        command::terms::items_term,
+        replica::{Replica, Target, log::Log},
+        view::steps::step_id,
     },
 };
 
 /// The index entries that one answer covers.
 const PAGE_ENTRIES: usize = 4096;
-
-/// A page of a step's finished items.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Finished {
-    /// Their keys, without the step's downstream key.
-    pub keys: Vec<String>,
-    /// Where the next page begins.
-    pub cursor: Option<KeyedHash>,
-}
-
-/// The search term of a step's items. No normalized text has a line break.
-pub(crate) fn term(names: &Names, step: &Operation, key: &Key) -> SearchTerm {
-    names.term(&format!("items\n{}\n{}", step.as_str(), key.as_str()))
-}
 
 /// The finished items of a step whose entries follow this place in the index.
 pub(crate) async fn finished(
@@ -55,7 +39,7 @@ pub(crate) async fn finished(
         matches!(item.stored, Stored::Completed(..)) && item.terms.item().is_some_and(|it| Some(it.origin) == origin)
     };
     let pages = PAGE_ENTRIES / limits::PAGE_STEP_RECORDS;
-    let mut entries = Entries::after(&id.tenant, term(names, &id.operation, &id.key), after, pages);
+    let mut entries = Entries::after(&id.tenant, items_term(names, &id.operation, &id.key), after, pages);
     let (prefix, mut keys) = (names.downstream_key(id), Vec::new());
     while let Some(items) = entries.next_page(replica).await {
         for (record, item) in items.into_iter().filter(is_finished) {
