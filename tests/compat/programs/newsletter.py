@@ -5,12 +5,13 @@ newsletter.py PROVIDER_URL USERS [LIMIT]
 
 import signal
 import sys
-import threading
 import urllib.request
 
 import semel
 
 PROVIDER_URL, USERS, *LIMIT = sys.argv[1:]
+# Before any thread starts. A handler would not wake the main thread if another one got the signal.
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
 client = semel.Client()
 
 
@@ -25,9 +26,7 @@ def newsletter(steps: semel.Steps) -> int:
     return steps.each("mail", send, range(int(USERS)), id=str).done
 
 
-stopping = threading.Event()
-signal.signal(signal.SIGTERM, lambda *_: stopping.set())
 newsletter.start(key="january", principal="ann")
 client.start_worker()
-stopping.wait()
+signal.sigwait([signal.SIGTERM])
 client.close()
