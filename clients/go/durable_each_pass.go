@@ -44,7 +44,6 @@ type itemPass[T any] struct {
 	source  itemSource[T]
 	read    []*itemRow[T] // the new items that wait for their claim
 	claimBy time.Time     // when they stop waiting for further ones
-	isHeld  bool
 
 	// The lock guards the rest, until the last item has ended.
 	mu       sync.Mutex
@@ -54,6 +53,8 @@ type itemPass[T any] struct {
 	again    []*itemRow[T] // the items to claim before any new one
 	// hasStopped means that no further item starts. That is final, because the items that were read by then are dropped.
 	hasStopped bool
+	// isHeld means that it has met or left a held item. A verdict may free that before the pass ends, so the counts don't tell.
+	isHeld bool
 	// failure is the first error of an item that the next attempt runs again.
 	failure error
 	// pause is the provider's request for a pause that ends last.
@@ -201,7 +202,7 @@ func (p *itemPass[T]) claim(batch []*itemRow[T]) {
 		case err == nil && Code(result.Claim.Answer) == CodeInProgress:
 			p.locked(func() { p.lookAgain(millis(result.Claim.RetryAfterMS)) })
 		case err == nil:
-			p.isHeld = p.isHeld || Code(result.Claim.Answer) == CodeIndeterminate
+			p.locked(func() { p.isHeld = p.isHeld || Code(result.Claim.Answer) == CodeIndeterminate })
 		case refusal.Code == CodeInvalidArgument:
 			p.source.err = misconfigured("an item of the step %q was refused: %s", p.step.name, refusal.Message)
 			p.locked(func() { p.hasStopped = true })
@@ -322,6 +323,7 @@ func (p *itemPass[T]) reportOf(row *itemRow[T], item *grantedItem, err error) (_
 		p.step.owner.warn("an item has an unknown outcome, and is sent again", "id", row.id, "error", err)
 		return report, false
 	}
+	p.locked(func() { p.isHeld = true })
 	p.step.owner.warn("an item is held", "id", row.id, "reason", report.request.Reason, "error", err)
 	return report, false
 }

@@ -207,6 +207,8 @@ func (p *itemProvider) send(ctx context.Context, item, key string) error {
 		time.Sleep(200 * time.Millisecond)
 	case "stop":
 		test.Call(p.t, "stop", test.Object{"record": annsCall, "reason": "wrong text"})
+	case "frees_a":
+		eachLine{SleepMS: 50, Resolve: []string{"a", "no_effect"}}.steer(p.t)
 	case "hand_over":
 		semel.HandOver(ctx)
 	case "":

@@ -85,6 +85,8 @@ class Provider:
             raise error
         if fault == "stop":
             self.client.records.call("/v1/stop", {"record": call_of(self.client)["record"], "reason": "wrong text"})
+        if fault == "frees_a":
+            steer(self.client, {"sleep_ms": 50, "resolve": ["a", "no_effect"]})
         if fault == "hand_over":
             current.get()[0].hand_over()
 

@@ -91,6 +91,8 @@ class Provider {
     if (fault === 'error') throw new Error('timeout');
     const attempt = Attempt.current();
     if (fault === 'stop') await post(node.endpoint, 'stop', { record: attempt?.call.record, reason: 'wrong text' });
+    const frees = { sleep_ms: 50, resolve: ['a', 'no_effect'] };
+    if (fault === 'frees_a') await steer(String(attempt?.call.record.operation), frees);
     if (fault === 'hand_over') attempt?.handOver();
   }
 }

@@ -61,6 +61,7 @@ export class Pass<Item> {
   #wake: (() => void) | undefined;
   /** Whether no further item starts. That is final, because the items that were read by then are dropped. */
   #hasStopped = false;
+  /** Whether it has met or left a held item. A verdict may free that before the pass ends, so the counts don't tell. */
   #isHeld = false;
   /** The first error of an item that the next attempt runs again. */
   #failure: { error: unknown } | undefined;
@@ -233,6 +234,7 @@ export class Pass<Item> {
     if (error instanceof NeedsPersonError) return this.#needsPerson(row, error.message);
     if (laterMs === undefined) {
       if (withinSeconds) this.#failure ??= { error };
+      else this.#isHeld = true;
       this.#warn(row, withinSeconds ? 'is sent again' : 'is held', explain(error));
       return ['suspend', report];
     }
@@ -245,6 +247,7 @@ export class Pass<Item> {
   }
 
   #needsPerson(row: Row<Item>, reason: string): Ended {
+    this.#isHeld = true;
     this.#warn(row, 'is held', reason);
     return ['suspend', { ...failureReport(reason, false), needs_person: true }];
   }

@@ -122,6 +122,7 @@ async fn send(
     match fault {
         "slow" => sleep(Duration::from_millis(200)).await,
         "stop" => drop(post(&node, "stop", json!({ "record": call_of(&node).await, "reason": "wrong text" })).await),
+        "frees_a" => steer(&node, &json!({ "sleep_ms": 50, "resolve": ["a", "no_effect"] })).await,
         "hand_over" => drop(client.close().now_or_never()),
         _ => {}
     }

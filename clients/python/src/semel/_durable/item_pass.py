@@ -55,6 +55,7 @@ class Pass:
 
     #: Whether no further item starts. That is final, because the items that were read by then are dropped.
     _has_stopped = False
+    #: Whether it has met or left a held item. A verdict may free that before the pass ends, so the counts don't tell.
     _is_held = False
     #: The first error of an item that the next attempt runs again.
     _error: Exception | None = None
@@ -142,8 +143,9 @@ class Pass:
             if isinstance(found, Owned):
                 await self._start(row, found)
             elif "claim" in found:
-                self._is_held |= found["claim"]["answer"] == "indeterminate"
-                if found["claim"]["answer"] == "in_progress":
+                if found["claim"]["answer"] == "indeterminate":
+                    self._is_held = True
+                elif found["claim"]["answer"] == "in_progress":
                     self._look_again(found["claim"].get("retry_after_ms"))
             elif (error := refused(found["refused"])).code == "invalid_argument":
                 self._source.error = ConfigurationError(f"an item of the step {self._step!r} was refused: {error}")
@@ -232,7 +234,9 @@ class Pass:
             report = {"reason": reason, "in_flight": True, "needs_person": True}
         elif self._resend_for_s:
             self._error = self._error or error
-        fate = "is sent again" if self._resend_for_s and "needs_person" not in report else "is held"
+        if is_held := not self._resend_for_s or "needs_person" in report:
+            self._is_held = True
+        fate = "is held" if is_held else "is sent again"
         log.warning("the item %r of the step %r %s: %s", row.name, self._step, fate, report["reason"], exc_info=error)
         return "suspend", report
 

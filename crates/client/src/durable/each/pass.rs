@@ -75,6 +75,7 @@ pub(super) struct Pass<'a, T, S, L, R> {
 struct Seen {
     /// Whether no further item starts. That is final.
     has_stopped: bool,
+    /// Whether it has met or left a held item. A verdict may free that before the pass ends, so the counts don't tell.
     is_held: bool,
     /// How many granted items have ended, or were put back.
     ended: u64,
@@ -334,6 +335,8 @@ where
         self.suspend(claim, &reason, v1::SuspendRequest { needs_person: question.map(|_| true), ..Default::default() });
         if is_sent_again {
             self.seen.failure.get_or_insert(failure);
+        } else {
+            self.seen.is_held = true;
         }
     }
 

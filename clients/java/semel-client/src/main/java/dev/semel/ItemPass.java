@@ -68,7 +68,8 @@ final class ItemPass<I> {
     private final ExecutorService threads;
     /** Whether the function's thread was interrupted while it waited. */
     private boolean isInterrupted;
-    private boolean isHeld;
+    /** Whether it has met or left a held item. A verdict may free that before the end, so the counts don't tell. */
+    private volatile boolean isHeld;
     // Guarded by this, until the last item has ended.
     private final Set<Grant> running = new HashSet<>();
     /** The items to claim before any further one. */
@@ -358,6 +359,9 @@ final class ItemPass<I> {
             noteFatal(thrown);
         } else if (isResent && !needsPerson) {
             noteError(thrown);
+        }
+        if (needsPerson || !isResent) {
+            isHeld = true;
         }
         ObjectNode command = item.suspendCommand(reason, !needsPerson && Throwables.hasEnded(thrown));
         writes.report(item, "suspend", needsPerson ? command.put("needs_person", true) : command);

@@ -169,6 +169,10 @@ class DurableEachTest extends DurableFixture {
                 case "needs_person" -> throw new NeedsPersonException("two addresses");
                 case "slow" -> Thread.sleep(200);
                 case "stop" -> client.api().call("stop", attempt.call.grant.id.command().put("reason", "wrong"));
+                case "frees_a" -> {
+                    Thread.sleep(50);
+                    resolve(item("a"), "no_effect");
+                }
                 case "hand_over" -> attempt.tell(CallProtocol::handOver);
                 default -> assertThat(fault[0]).isEmpty();
             }
