@@ -187,6 +187,12 @@ bugs! {
     OptionalStepAfterUndo = "optional_step_after_undo": "An optional step runs late although the function may have undone it.";
     RestoredWaitKept = "restored_wait_kept": "A call keeps waiting although a restore may have lost its wake.";
     LostCallTrusted = "lost_call_trusted": "The statement about the calls of a backup covers one that the backup lacks.";
+    UnknownItemsRun = "unknown_items_run": "Items that a restore may have lost run without a decision.";
+    DecisionOutlastsRestore = "decision_outlasts_restore": "A decision about unknown items also covers a further restore.";
+    ItemPauseIgnored = "item_pause_ignored": "Items go on starting during an outage of their provider.";
+    StoppedItemGranted = "stopped_item_granted": "A stopped call starts further items.";
+    ReleasedItemStarves = "released_item_starves": "An item that never has an effect uses up the try after each pause.";
+    DeclinedItemDone = "declined_item_done": "An item with a refusal counts as done.";
     StopCounts = "stop_counts": "A stop of the cluster counts toward every deadline.";
     StopUnlogged = "stop_unlogged": "Cluster time jumps over a stop, and the log doesn't say so.";
     NightAsks = "night_asks": "A stop of some hours needs a confirmation.";

@@ -26,6 +26,7 @@ use std::sync::Arc;
 
 use semel_core::{
     id::{Fence, Tenant, Time},
+    planted,
     refusal::{Code, Refusal},
 };
 
@@ -67,7 +68,7 @@ fn running(state: &impl State, tenant: &Tenant, step: Name, now: Time) -> Result
     let fence = last.filter(|fence| *fence < grant.fence()).ok_or_else(stale)?;
     let call = StepOf { request, fence, is_optional: false };
     let call_head = steps::running_request(state, &call, tenant, now)?;
-    if call_head.terms.function.as_ref().is_some_and(|it| it.is_stopped) {
+    if call_head.terms.function.as_ref().is_some_and(|it| it.is_stopped) && !planted!(StoppedItemGranted) {
         let detail = "stopped: an operator has stopped this item's call; `semel continue` lets it go on";
         return Err(Refusal::new(Code::WrongState, detail));
     }
@@ -114,6 +115,7 @@ fn check_pause(items: &Items, limit: u32, now: Time) -> Result<(), Refusal> {
     let detail = "the last items have ended without an outcome, so the next one waits; end the attempt";
     match items.pause_ms(limit, now) {
         0 => Ok(()),
+        _ if planted!(ItemPauseIgnored) => Ok(()),
         pause_ms => Err(Refusal::new(Code::WrongState, detail).retry_after_ms(pause_ms)),
     }
 }
@@ -137,7 +139,7 @@ pub(crate) fn check_begin(
 /// R75: the period in which an attempt at this item may have been lost. `head` is the item's.
 pub(crate) fn gap(state: &impl State, request: &Request<'_>, head: Option<&Head>, now: Time) -> Option<Gap> {
     let step = of_claim(state, request, now).ok()??;
-    let runs = lost_items::decision(state, &step.call_head) == Some(UnknownItems::Run);
+    let runs = lost_items::decision(state, &step.call_head) == Some(UnknownItems::Run) || planted!(UnknownItemsRun);
     steps::gap(state, &step.call, &request.claim.record.tenant, head, now).filter(|_| !runs)
 }
 
@@ -162,7 +164,9 @@ pub(crate) fn first_terms(state: &impl State, request: &Request<'_>, moment: Mom
             let origin = state.load(&step.within(&record.tenant))?.terms.items()?.origin;
             let was_released = |old: Arc<Head>| {
                 let is_own = old.released_step().and_then(|it| it.terms.item()).is_some_and(|it| it.origin == origin);
-                is_own && !Standing::of(Some(&old), moment.at, state.globals()).is_gone()
+                is_own
+                    && !Standing::of(Some(&old), moment.at, state.globals()).is_gone()
+                    && !planted!(ReleasedItemStarves)
             };
             let is_first_try = limit_of(request).is_some() && !state.load(record).is_some_and(was_released);
             Each::Item(Item { step, origin, checked_at: moment.at, is_first_try })
@@ -209,7 +213,7 @@ pub(crate) fn note_wait(state: &mut impl State, record: &RecordRef, now: Time) {
 /// R77: counts an item as declined, if a command has just given it a refusal.
 pub(crate) fn note_refusal(state: &mut impl State, record: &RecordRef, now: Time) {
     let head = state.load(record).filter(|head| matches!(head.stored, Stored::Completed(..)));
-    if let Some(item) = head.and_then(|head| head.terms.item().copied()) {
+    if let Some(item) = head.and_then(|head| head.terms.item().copied()).filter(|_| !planted!(DeclinedItemDone)) {
         amend_items(state, &record.tenant, &item, now, |items| {
             (items.done, items.declined) = (items.done.saturating_sub(1), items.declined.saturating_add(1));
         });

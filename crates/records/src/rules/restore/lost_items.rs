@@ -15,19 +15,20 @@
 
 use semel_core::{
     id::Time,
+    planted,
     refusal::{Code, Refusal},
 };
 
 use super::{backup_calls, losses::loss, quarantine::Gap};
 use crate::{
     data::{Feature, Function, Head, OnFailure, Request, StepOf, UnknownItems},
-    rules::{call::calls, state::State},
+    rules::{index::change::amend, state::State},
 };
 
 /// What a call knows about the items that the last restore may have lost.
 pub fn decision(state: &impl State, call: &Head) -> Option<UnknownItems> {
     let (floor, decision) = call.terms.function.as_ref()?.unknown_items?;
-    (floor == loss(state).floor).then_some(decision)
+    (floor == loss(state).floor || planted!(DecisionOutlastsRestore)).then_some(decision)
 }
 
 /// Whether a call is held for that decision. The statement of R86 makes it needless.
@@ -53,7 +54,11 @@ pub(crate) fn ask(state: &mut impl State, of: &StepOf, item: &Request<'_>, gap: 
         return Ok(());
     }
     let floor = loss(state).floor;
-    calls::edit(state, &call, now, |function| function.unknown_items = Some((floor, UnknownItems::Asked)));
+    amend(state, &call, now, |head| {
+        head.terms.edit(|terms| {
+            terms.function.iter_mut().for_each(|call| call.unknown_items = Some((floor, UnknownItems::Asked)))
+        })
+    });
     Err(undecided())
 }
 
