@@ -21,6 +21,7 @@ mod r14_outcomes_deleted;
 mod r15_r29_recovery;
 mod r30_r32_steps;
 mod r44_r59_functions;
+mod r75_r79_items;
 
 use std::collections::BTreeMap;
 
@@ -105,6 +106,7 @@ pub const ALL: &[(&str, Invariant)] = &[
     ("R15 to R29", r15_r29_recovery::check),
     ("R30 to R32", r30_r32_steps::check),
     ("R44 to R62", r44_r59_functions::check),
+    ("R75 to R79", r75_r79_items::check),
 ];
 
 /// Checks all of them; the first that is broken.

@@ -14,6 +14,8 @@ const DURATION_MS: (u64, u64) = (20_000, 60_000);
 const OPERATIONS: (u32, u32) = (300, 1_200);
 /// How many generated handlers are called beside the recovery workload.
 const FUNCTIONS: u16 = 6;
+/// How many mailings a third of those runs have.
+const MAILINGS: u16 = 3;
 /// The round trips of the one seed in sixteen that spans regions, ms.
 const WAN_MS: [u64; 3] = [280, 140, 70];
 /// The faults that a single node must survive without peers.
@@ -73,6 +75,8 @@ pub struct Options {
     pub later: bool,
     /// Whether the operator states after a restore that the backup's calls stood still, if that is true.
     pub trust_calls: bool,
+    /// How many calls have a step with items.
+    pub mailings: u16,
     /// For how long the cluster is switched off when the faults end.
     pub idle_hours: u8,
     /// Whether those hours have really passed. Otherwise the clocks are wrong at the start, and are corrected soon after.
@@ -125,6 +129,7 @@ impl Options {
             functions: 0,
             later: true,
             trust_calls: true,
+            mailings: 0,
             idle_hours: 0,
             idle_is_real: true,
             faults: BTreeMap::new(),
@@ -154,6 +159,7 @@ impl Options {
             let (from, to) = FaultKind::HandlerFailure.rates();
             options.faults.insert(FaultKind::HandlerFailure, rng.random_range(from..=to));
             options.functions = FUNCTIONS;
+            options.mailings = if seed.is_multiple_of(3) { MAILINGS } else { 0 };
         }
         // Two seeds in sixteen end with a stop, one of them without those workloads.
         if matches!(seed % 16, 4 | 11) {
@@ -175,7 +181,7 @@ impl Options {
 
     /// Whether at most one node's clock is wrong at a time, which the recovery workload assumes.
     pub fn keeps_right_clocks(&self) -> bool {
-        self.has(FaultKind::HandlerFailure) || self.functions > 0
+        self.has(FaultKind::HandlerFailure) || self.functions > 0 || self.mailings > 0
     }
 
     /// The replay window of outcomes that must outlast the run, if its stop may be longer than the default one, s.
@@ -196,7 +202,7 @@ impl fmt::Display for Options {
             f,
             "seed={} nodes={} clients={} hot_keys={} cold_keys={} tenants={} reconcilers={} duration_ms={} \
              operations={} latency_ms={}-{} wan_ms={} checkouts={} cancels={} mistakes={} lookalikes={} \
-             functions={} later={} trust_calls={} idle_hours={} idle_is_real={} faults={}",
+             functions={} later={} trust_calls={} mailings={} idle_hours={} idle_is_real={} faults={}",
             self.seed,
             self.nodes,
             self.clients,
@@ -216,6 +222,7 @@ impl fmt::Display for Options {
             self.functions,
             u8::from(self.later),
             u8::from(self.trust_calls),
+            self.mailings,
             self.idle_hours,
             u8::from(self.idle_is_real),
             if faults.is_empty() { "none".to_owned() } else { faults.join(",") },
@@ -256,6 +263,7 @@ impl FromStr for Options {
                 "functions" => options.functions = number(value)?,
                 "later" => options.later = number::<u8>(value)? != 0,
                 "trust_calls" => options.trust_calls = number::<u8>(value)? != 0,
+                "mailings" => options.mailings = number(value)?,
                 "idle_hours" => options.idle_hours = number(value)?,
                 "idle_is_real" => options.idle_is_real = number::<u8>(value)? != 0,
                 "cancels" => options.cancels = number::<u8>(value)? != 0,

@@ -161,11 +161,13 @@ fn proof(report: &Report) -> Option<String> {
 }
 
 /// The run of this seed for a bug. If the bug needs no cluster, a single node with one workload finds it much sooner.
-/// Only the bugs of checks and waits run with those, and the same holds for lookalikes and for trusted calls.
+/// Only the bugs of checks and waits run with those, and the same holds for lookalikes, for trusted calls and for mailings.
 fn options_for(bug: Bug, seed: u64) -> Options {
     const SHOP: &str = "operations=20 reconcilers=1 duration_ms=60000 functions=0";
     const STOPPED: &str = "operations=50 reconcilers=0 duration_ms=5000 functions=0";
     const FUNCTIONS: &str = "operations=1 reconcilers=0 duration_ms=12000 functions=60";
+    const MAILINGS: &str = "operations=1 reconcilers=0 duration_ms=30000 functions=0";
+    let mailings = if (Bug::UnknownItemsRun..=Bug::DeclinedItemDone).contains(&bug) { 6 } else { 0 };
     let later = (Bug::CheckCountsEarly..=Bug::LostCallTrusted).contains(&bug);
     let trust_calls = bug == Bug::LostCallTrusted;
     let lookalikes = (Bug::StepTakenForRequest..=Bug::CancellationEndsEarly).contains(&bug);
@@ -183,25 +185,29 @@ fn options_for(bug: Bug, seed: u64) -> Options {
         | Bug::ReceiptsTrustedUnasked => (SHOP, "handler_failure:800,restore:4"),
         Bug::LostCancellationIgnored | Bug::LostStopIgnored | Bug::MissingRevocationsIgnored | Bug::GateOpensEarly => {
             let line = format!("seed={seed} nodes=3 clients=1 operations=1 reconcilers=0 duration_ms=2000 functions=0");
-            return format!("{line} latency_ms=10-12 faults=key_rotation:4").parse().expect("these options are valid");
+            return format!("{line} mailings=0 latency_ms=10-12 faults=key_rotation:4")
+                .parse()
+                .expect("these options are valid");
         }
         Bug::CheckpointLost => (SHOP, "handler_failure:800"),
         Bug::LateClockTrusted | Bug::CatchUpShortensWait => (SHOP, "handler_failure:800,freeze:6"),
         Bug::RestoredCallResumed | Bug::RestoredWaitKept => (FUNCTIONS, "restore:30"),
         Bug::LostCallTrusted => ("operations=1 reconcilers=0 duration_ms=20000 functions=8", "restore:10"),
         Bug::OptionalStepAfterUndo => (FUNCTIONS, "none"),
+        Bug::UnknownItemsRun | Bug::DecisionOutlastsRestore => (MAILINGS, "restore:10"),
+        _ if mailings > 0 => (MAILINGS, "none"),
         Bug::LongStopTrusted => (STOPPED, "none idle_hours=100 idle_is_real=0"),
         Bug::StopCounts | Bug::StopUnlogged => (STOPPED, "none idle_hours=2 idle_is_real=0"),
         Bug::NightAsks => (STOPPED, "none idle_hours=14"),
         Bug::IdleTimeCounts | Bug::InnerCallExpires => (FUNCTIONS, "none idle_hours=100"),
         _ if (Bug::ResendWindowRestarted..Bug::ErrorCaught).contains(&bug) => (SHOP, "handler_failure:800"),
         _ if (Bug::ErrorCaught..=Bug::ResultOfOtherUser).contains(&bug) => (FUNCTIONS, "none"),
-        _ => return Options { later, lookalikes, trust_calls, idle_hours: 0, ..Options::draw(seed) },
+        _ => return Options { later, lookalikes, trust_calls, mailings, idle_hours: 0, ..Options::draw(seed) },
     };
     let line = format!(
         "seed={seed} nodes=1 clients=1 latency_ms=10-12 idle_hours=0 idle_is_real=1 {workload} faults={faults}"
     );
-    Options { later, lookalikes, trust_calls, ..line.parse().expect("these options are valid") }
+    Options { later, lookalikes, trust_calls, mailings, ..line.parse().expect("these options are valid") }
 }
 
 /// Runs seed after seed until one catches the bug.

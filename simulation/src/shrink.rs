@@ -66,6 +66,7 @@ fn candidates(options: &Options) -> Vec<Options> {
     }
     with(&|smaller| smaller.nodes = smaller.nodes.min(3));
     with(&|smaller| smaller.functions = 0);
+    with(&|smaller| smaller.mailings = 0);
     with(&|smaller| smaller.tenants = 1);
     with(&|smaller| smaller.reconcilers = 0);
     with(&|smaller| smaller.clients = (smaller.clients - 1).max(1));

@@ -57,7 +57,7 @@ use self::{
     host::{ADMIN_PORT, Shape, Slot},
     net::{GATE, Gated, Links, SimNet},
     plain::Plain,
-    recovery::{Functions, Shop},
+    recovery::{Functions, Mailings, Shop},
     restores::Shelf,
     watched::Watched,
 };
@@ -188,6 +188,7 @@ struct Callers {
     running: Rc<Cell<u16>>,
     shop: Rc<Shop>,
     functions: Rc<Functions>,
+    mailings: Rc<Mailings>,
     net: SimNet,
     slots: Vec<Rc<Slot>>,
     shelf: Rc<Shelf>,
@@ -233,7 +234,7 @@ async fn run_callers(callers: Callers, host: u16, phase: Rc<Cell<Phase>>) -> tur
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let setting = &callers.setting;
-    let mut functions = None;
+    let (mut functions, mut mailings) = (None, None);
     if host == 0 {
         if setting.options.has(FaultKind::KeyRotation) {
             tokio::task::spawn_local(encryption::rotate_keys(Rc::clone(setting), callers.net, callers.slots));
@@ -245,6 +246,10 @@ async fn run_callers(callers: Callers, host: u16, phase: Rc<Cell<Phase>>) -> tur
         if callers.functions.is_running() {
             callers.functions.prepare().await;
             functions = Some(tokio::task::spawn_local(callers.functions.run()));
+        }
+        if callers.mailings.is_running() {
+            callers.mailings.prepare().await;
+            mailings = Some(tokio::task::spawn_local(callers.mailings.run()));
         }
         workload::prepare(Rc::clone(setting)).await?;
         callers.shelf.is_prepared.set(true);
@@ -267,6 +272,10 @@ async fn run_callers(callers: Callers, host: u16, phase: Rc<Cell<Phase>>) -> tur
     }
     if let Some(functions) = functions {
         functions.await?;
+    }
+    if let Some(mailings) = mailings {
+        // The panic hook reports a failed assertion, with the name of its invariant.
+        drop(mailings.await);
     }
     Ok(())
 }
@@ -376,6 +385,7 @@ impl<'a> Run<'a> {
         let callers = Callers {
             shop: Rc::new(shop()),
             functions: Rc::new(Functions::new(shop(), Rc::clone(&shelf), log.clone())),
+            mailings: Rc::new(Mailings::new(shop(), log.clone())),
             net,
             slots: slots.clone(),
             setting,
@@ -460,7 +470,7 @@ impl<'a> Run<'a> {
         self.phase.set(Phase::Ending);
         self.await_service()?;
         // Durable functions have a longer bound of their own.
-        while self.callers.functions.is_running() {
+        while self.callers.functions.is_running() || self.callers.mailings.is_running() {
             self.step()?;
         }
         self.await_service()?;

@@ -4,13 +4,14 @@
 //! `attempt` runs its handler, and `resolver` settles what is left open. What they send goes into [`Orders`]. Beside
 //! them, `users` sends the same keys for several principals, `checkout` sends requests with steps, and `cancels` gives up on some.
 //! `mistakes` makes the mistakes of people, and `shipments` repeats orders with receipts after a restore.
-//! `functions` calls generated handlers.
+//! `functions` calls generated handlers, and `mailings` runs steps with items.
 
 mod attempt;
 mod caller;
 mod cancels;
 mod checkout;
 mod functions;
+mod mailings;
 mod mistakes;
 mod resolver;
 mod shipments;
@@ -32,7 +33,7 @@ use rand::{
 use serde_json::{Value, json};
 use tokio::task::spawn_local;
 
-pub use self::functions::Functions;
+pub use self::{functions::Functions, mailings::Mailings};
 use super::{
     host::{CLIENT_PORT, Slot},
     net::SimNet,

@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, collections::BTreeSet};
 
-use semel_records::data::{Answer, Applied, Command, OnFailure, OwnerAction, RecordRef};
+use semel_records::data::{Answer, Applied, Command, EachClaim, OnFailure, OwnerAction, RecordRef, Request};
 
 use super::{Case, Functions};
 use crate::{
@@ -49,6 +49,9 @@ impl Statement {
     fn has_any_gone_on(&self, backup: u64, first: u64) -> bool {
         let mut calls = BTreeSet::new();
         self.any_command(|command, applied| {
+            // The items of such a call count as the call itself, and so does their step.
+            let claim = command.request().filter(|claim| owner_of(claim).is_some_and(|of| calls.contains(&of)));
+            calls.extend(claim.map(|claim| claim.claim.record.clone()));
             if applied.index.0 > backup {
                 return applied.index.0 < first && going_on(command, applied).is_some_and(|call| calls.contains(&call));
             }
@@ -77,15 +80,29 @@ impl Statement {
     }
 }
 
+/// The step of an item, or the call of a step with items.
+fn owner_of(claim: &Request<'_>) -> Option<RecordRef> {
+    let name = match claim.options.each?.step() {
+        Some((step, _)) => step,
+        None => claim.options.step_of?.request,
+    };
+    Some(name.within(&claim.claim.record.tenant))
+}
+
 /// The request for which a command contradicts the statement. Freeing a key is not part of it, and neither is a read.
 fn going_on(command: &Command<'_>, applied: &Applied) -> Option<RecordRef> {
     match (command, applied.answer.as_ref().ok()?) {
+        (Command::Claim(item), _) if item.options.each.and_then(EachClaim::step).is_some() => {
+            granted(applied).map(|_| item.claim.record.clone())
+        }
         (Command::Claim(step), Answer::Claim(_)) => {
             let of = step.options.step_of.filter(|_| granted(applied).is_some())?;
             let is_read = step.options.on_failure == Some(OnFailure::Retry) && step.options.call.link.is_none();
             (!is_read).then(|| of.request.within(&step.claim.record.tenant))
         }
-        (Command::Owner(owner, _), _) if matches!(owner.action, OwnerAction::Complete(_)) => Some(owner.record.clone()),
+        (Command::Owner(owner, _), _) if matches!(owner.action, OwnerAction::Begin(_) | OwnerAction::Complete(_)) => {
+            Some(owner.record.clone())
+        }
         (Command::Cancel(request, _), _) => Some(request.claim.record.clone()),
         (Command::Resolve(decision, ..) | Command::Steer(decision, _), _) => Some(decision.record.clone()),
         _ => None,
