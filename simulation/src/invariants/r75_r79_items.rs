@@ -3,7 +3,7 @@
 //!
 //! What the items do at their provider is judged while they run, in `world/recovery/mailings.rs`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use semel_core::id::{Fence, Uuid};
 use semel_records::data::{Answer, ClaimAnswer, Command, EachClaim, OwnerAction, RecordRef, Steering, UnknownItems};
@@ -16,6 +16,8 @@ const FAILURES_IN_A_ROW: usize = 2;
 const PAUSE_MS: u64 = 2_000;
 /// The longest such wait, ms.
 const PAUSE_MS_MAX: u64 = 3_600_000;
+/// R95: the longest that released items cause, ms.
+const RELEASED_PAUSE_MS_MAX: u64 = 30_000;
 
 /// A command about a call or one of its items that the store has accepted.
 struct Event {
@@ -176,10 +178,13 @@ fn ignores_pause(past: &[&Event], event: &Event) -> bool {
         }
     }
     let limit = past.iter().chain([&event]).filter_map(|it| it.claim()?.limit).max().unwrap_or(1) as usize;
-    let (Some(doublings), Some(last)) = (row.len().checked_sub(limit + FAILURES_IN_A_ROW), row.last()) else {
-        return false;
-    };
-    !is_try_returned && event.time < last.time + (PAUSE_MS << doublings.min(16)).min(PAUSE_MS_MAX)
+    let Some(last) = row.last().filter(|_| !is_try_returned) else { return false };
+    let released = past[from..].iter().filter(|it| it.deed == Deed::Released).map(|it| &it.record);
+    let unknown = row.len().saturating_sub(released.collect::<BTreeSet<_>>().len());
+    [(row.len(), RELEASED_PAUSE_MS_MAX), (unknown, PAUSE_MS_MAX)].into_iter().any(|(failures, most_ms)| {
+        let doublings = failures.checked_sub(limit + FAILURES_IN_A_ROW);
+        doublings.is_some_and(|doublings| event.time < last.time + (PAUSE_MS << doublings.min(16)).min(most_ms))
+    })
 }
 
 /// Whether an item that the store has never heard of begins here.

@@ -19,6 +19,9 @@ const FAILURES_IN_A_ROW: u32 = 2;
 const PAUSE_MS: u64 = 2_000;
 /// The longest such wait, ms.
 const PAUSE_MS_MAX: u64 = 3_600_000;
+/// The longest wait that released items cause, ms. None of them is held, and they may be no outage but neighbours in
+/// the list that always fail.
+const RELEASED_PAUSE_MS_MAX: u64 = 30_000;
 /// How often the sweep looks whether a finished item's step is gone, s.
 const RECHECK_S: u32 = 24 * 3600;
 
@@ -72,10 +75,10 @@ pub enum Each {
 impl Encode for Each {
     fn encode<E: Encoder>(&self, to: &mut E) -> Result<(), EncodeError> {
         match *self {
-            Self::Step(Items { origin, open, done, declined, in_a_row, begun_at, limit, is_accepted }) => {
+            Self::Step(Items { origin, open, done, declined, in_a_row, begun_at, limit, released, is_accepted }) => {
                 let counts = (origin, open, done, declined, in_a_row, begun_at);
-                let later = (limit, is_accepted);
-                if later == (0, false) { (0_u8, counts).encode(to) } else { (2_u8, counts, later).encode(to) }
+                let later = (limit, released, is_accepted);
+                if later == (0, 0, false) { (0_u8, counts).encode(to) } else { (2_u8, counts, later).encode(to) }
             }
             Self::Item(Item { step, origin, checked_at, is_first_try }) => {
                 (if is_first_try { 3_u8 } else { 1 }, step, origin, checked_at).encode(to)
@@ -89,8 +92,8 @@ impl<C> Decode<C> for Each {
         match u8::decode(from)? {
             tag @ (0 | 2) => {
                 let (origin, open, done, declined, in_a_row, begun_at) = Decode::decode(from)?;
-                let (limit, is_accepted) = if tag == 2 { Decode::decode(from)? } else { (0, false) };
-                Ok(Self::Step(Items { origin, open, done, declined, in_a_row, begun_at, limit, is_accepted }))
+                let (limit, released, is_accepted) = if tag == 2 { Decode::decode(from)? } else { (0, 0, false) };
+                Ok(Self::Step(Items { origin, open, done, declined, in_a_row, begun_at, limit, released, is_accepted }))
             }
             tag @ (1 | 3) => {
                 let (step, origin, checked_at) = Decode::decode(from)?;
@@ -118,6 +121,8 @@ pub struct Items {
     pub begun_at: Time,
     /// The largest limit under which one of them began, or 0. A deploy that lowers it must not cause a long pause.
     pub limit: u32,
+    /// How many of them were released.
+    pub released: u32,
     /// R96: whether an operator has answered the step's question, and no new item has begun since.
     pub is_accepted: bool,
 }
@@ -131,14 +136,25 @@ impl Items {
     /// R78: how long no further item may begin in an attempt that runs up to `limit` side by side.
     pub fn pause_ms(&self, limit: u32, now: Time) -> u64 {
         let allowed = limit.max(self.limit).saturating_add(FAILURES_IN_A_ROW);
-        let Some(doublings) = self.in_a_row.checked_sub(allowed) else { return 0 };
-        let pause_ms = PAUSE_MS.saturating_mul(2_u64.saturating_pow(doublings)).min(PAUSE_MS_MAX);
+        let after = |failures: u32| {
+            failures.checked_sub(allowed).map_or(0, |beyond| PAUSE_MS.saturating_mul(2_u64.saturating_pow(beyond)))
+        };
+        let unknown = self.in_a_row.saturating_sub(self.released);
+        let pause_ms = after(self.in_a_row).min(RELEASED_PAUSE_MS_MAX).max(after(unknown).min(PAUSE_MS_MAX));
+        if pause_ms == 0 {
+            return 0;
+        }
         self.begun_at.plus_ms(pause_ms).since_ms(now)
+    }
+
+    /// R78: takes note that a further item has begun.
+    pub(crate) fn note_start(&mut self, now: Time) {
+        (self.in_a_row, self.begun_at) = (self.in_a_row.saturating_add(1), now);
     }
 
     /// R78: takes note that the provider has answered, so the failures before that were no outage.
     pub(crate) fn end_row(&mut self) {
-        (self.in_a_row, self.limit) = (0, 0);
+        (self.in_a_row, self.limit, self.released) = (0, 0, 0);
     }
 
     /// R77: takes note that an item has changed.
@@ -150,10 +166,9 @@ impl Items {
                 self.done = self.done.saturating_add(1);
                 self.end_row();
             }
-            (Tally::None | Tally::Released { .. }, Tally::Begun) => {
-                (self.in_a_row, self.begun_at) = (self.in_a_row.saturating_add(1), now)
-            }
+            (Tally::None | Tally::Released { .. }, Tally::Begun) => self.note_start(now),
             (Tally::Begun, Tally::None) => self.in_a_row = self.in_a_row.saturating_sub(1),
+            (Tally::Begun, Tally::Released { is_first_try: true }) => self.released = self.released.saturating_add(1),
             // An item that fails in every attempt must not use up the one try that each pause allows.
             (Tally::Begun, Tally::Released { is_first_try: false }) => {
                 (self.in_a_row, self.begun_at) = (self.in_a_row.saturating_sub(1), Time(0))

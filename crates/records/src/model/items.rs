@@ -10,7 +10,7 @@ const STALE: Said = Said::Refused(Code::StaleFence);
 /// `origin` is the step's first fence.
 #[derive(Clone, Debug)]
 pub enum Each {
-    Step { origin: u64, in_a_row: u32, begun_at: u64, limit: u32, is_accepted: bool },
+    Step { origin: u64, in_a_row: u32, begun_at: u64, limit: u32, released: u32, is_accepted: bool },
     Item { step: RecordRef, origin: u64, is_declined: bool, is_first_try: bool, is_released: bool },
 }
 
@@ -88,9 +88,11 @@ impl Model {
     }
 
     fn pauses_items(&self, step: &Grant, own_limit: u32) -> bool {
-        let Some(Each::Step { in_a_row, begun_at, limit, .. }) = step.each else { return false };
-        let beyond = in_a_row.saturating_sub(limit.max(own_limit) + 1);
-        beyond > 0 && self.now < begun_at + (1_000 << beyond.min(12)).min(3_600_000)
+        let Some(Each::Step { in_a_row, begun_at, limit, released, .. }) = step.each else { return false };
+        [(in_a_row, 30_000), (in_a_row.saturating_sub(released), 3_600_000)].into_iter().any(|(count, most_ms)| {
+            let beyond = count.saturating_sub(limit.max(own_limit) + 1);
+            beyond > 0 && self.now < begun_at + (1_000 << beyond.min(12)).min(most_ms)
+        })
     }
 
     /// Whether the claim of an item that runs at once is a copy of the one that owns it.
@@ -166,14 +168,23 @@ impl Model {
         let step = self.step_of_item(&record.grant).map(|(step, _)| step.clone());
         if asks {
             self.grant_mut(of).asks_for_person = true;
-        } else if let Some(Some(Each::Step { in_a_row, limit, .. })) = step.map(|it| &mut self.grant_mut(&it).each) {
-            (*in_a_row, *limit) = (0, 0);
+        } else if let Some(Some(Each::Step { in_a_row, limit, released, .. })) =
+            step.map(|it| &mut self.grant_mut(&it).each)
+        {
+            (*in_a_row, *limit, *released) = (0, 0, 0);
         }
     }
 
     pub(super) fn first_each(&self, of: &RecordRef, options: &ClaimOptions) -> Option<Each> {
         let Some((step, _)) = options.each?.step() else {
-            return Some(Each::Step { origin: self.position, in_a_row: 0, begun_at: 0, limit: 0, is_accepted: false });
+            return Some(Each::Step {
+                origin: self.position,
+                in_a_row: 0,
+                begun_at: 0,
+                limit: 0,
+                released: 0,
+                is_accepted: false,
+            });
         };
         let step = step.within(&of.tenant);
         let Some(Each::Step { origin, .. }) = self.records.get(&step)?.grant.each else { return None };
@@ -199,15 +210,24 @@ impl Model {
         let own_limit = own_limit.filter(|_| item.fence == self.position);
         let step_fence = self.records[&step].grant.fence;
         let acted = before.as_ref().filter(|(word, old)| is_open(word) && has_acted(&old.grant));
-        if let Some(Each::Step { in_a_row, begun_at, limit, is_accepted, .. }) = &mut self.grant_mut(&step).each {
+        // This very claim may have recorded the lost attempt.
+        let was_lost = acted.map_or(item.attempt == 1 && item.begun_before, |(_, old)| old.grant.attempt == 0);
+        if let Some(Each::Step { in_a_row, begun_at, limit, released, is_accepted, .. }) =
+            &mut self.grant_mut(&step).each
+        {
             *limit = own_limit.unwrap_or(0).max(*limit);
             match acted {
-                _ if has_result && !had_result => (*in_a_row, *limit) = (0, 0),
+                _ if has_result && !had_result => (*in_a_row, *limit, *released) = (0, 0, 0),
+                _ if is_open_now && was_lost && item.attempt > 0 => {
+                    if own_limit.is_some() {
+                        (*in_a_row, *begun_at) = (*in_a_row + 1, now);
+                    }
+                }
                 None if is_open_now && item.attempt > 0 && item.ever_begun() => {
                     (*in_a_row, *begun_at) = (*in_a_row + 1, now);
                     *is_accepted &= !is_first_try;
                 }
-                Some(_) if is_released && is_first_try => {}
+                Some(_) if is_released && is_first_try => *released += 1,
                 Some(_) if is_released => (*in_a_row, *begun_at) = (in_a_row.saturating_sub(1), 0),
                 Some((_, old)) if !is_open_now && old.grant.attempt > 0 => *in_a_row = in_a_row.saturating_sub(1),
                 _ => {}

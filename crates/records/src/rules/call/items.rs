@@ -18,7 +18,8 @@
 //! From feature level 10:
 //!
 //! - R95 an item can fail as a step does. One that asks for a person is held under `resend` too, and one that waits is
-//!   no failure. One that was released counts once for R78, and a person can give it an outcome while its step is open
+//!   no failure. One that was released counts once for R78, toward a wait of 30 s at most, and a person can give it an
+//!   outcome while its step is open
 //! - R96 if a step with items has asked for a person, its grants say that an operator has continued it, until a new item
 //!   begins. The SDKs ask this way about different items that have one id
 
@@ -180,6 +181,10 @@ pub(crate) fn note_claim(state: &mut impl State, request: &Request<'_>, old: Tal
         let is_new = item.is_first_try && head.tally() == Tally::Begun && !matches!(old, Tally::Begun | Tally::Lost);
         amend_items(state, &request.claim.record.tenant, item, moment.at, |items| {
             (items.limit, items.is_accepted) = (items.limit.max(limit), items.is_accepted && !is_new);
+            // R78: after a restore, each item that is sent again is lost first, so `change` sees none begin.
+            if (old, head.tally()) == (Tally::Lost, Tally::Begun) {
+                items.note_start(moment.at);
+            }
         });
     }
     // R65: an item that can't be sent again would hold a restored call.
