@@ -406,6 +406,9 @@ func (p *itemPass[T]) ending() (none Outcome, _ error) {
 		const format = "different items have the id %q, and only the first has run; give the others ids of their own, or leave them " +
 			"out, and then run `semel continue`"
 		return none, NeedsPerson(fmt.Sprintf(format, p.source.conflict))
+	case ErrorCode(p.failure) == CodeNoEffect && p.hasStopped && time.Until(p.lookAt) > 0:
+		// An earlier attempt would only be refused, and its wait would hide this failure.
+		return none, failedWithoutEffect(NoEffectRetryAfter(errors.Unwrap(p.failure), time.Until(p.lookAt)))
 	case p.failure != nil:
 		return none, p.failure
 	case p.hasStopped || !p.lookAt.IsZero():

@@ -300,6 +300,11 @@ export class Pass<Item> {
         `different items have the id ${JSON.stringify(conflict)}, and only the first has run; give the others ids of their own, or leave them out, and then run \`semel continue\``,
       );
     }
+    if (this.#failure?.error instanceof NoEffectError && this.#hasStopped && this.#lookAt !== undefined) {
+      // An earlier attempt would only be refused, and its wait would hide this failure.
+      const retryAfterMs = Math.max(this.#lookAt - performance.now(), 0);
+      throw new NoEffectError(this.#failure.error.evidence, { retryAfterMs });
+    }
     if (this.#failure) throw this.#failure.error;
     if (this.#lookAt !== undefined || this.#hasStopped) {
       const waitMs = Math.max((this.#lookAt ?? 0) - performance.now(), WAIT_MS_MIN);

@@ -288,6 +288,9 @@ class Pass:
                 f"different items have the id {source.conflict!r}, and only the first has run; give the others ids "
                 "of their own, or leave them out, and then run `semel continue`"
             )
+        if isinstance(self._error, NoEffect) and self._has_stopped and self._look_at:
+            # An earlier attempt would only be refused, and its wait would hide this failure.
+            raise NoEffect(str(self._error.evidence), retry_after=max(self._look_at - time.monotonic(), 0))
         if self._error:
             raise self._error
         if self._look_at is not None or self._has_stopped:

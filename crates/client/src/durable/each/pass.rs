@@ -374,7 +374,11 @@ where
             return Err(NeedsPerson::new(reason).into());
         }
         if let Some(failure) = failure {
-            return Err(failure);
+            return Err(match failure.get::<NoEffect>().cloned().zip(look_at.filter(|_| has_stopped)) {
+                // An earlier attempt would only be refused, and its wait would hide this failure.
+                Some((no_effect, at)) => no_effect.retry_after(at.saturating_duration_since(Instant::now())).into(),
+                None => failure,
+            });
         }
         if has_stopped || look_at.is_some() {
             let wait = look_at.map(|at| at.saturating_duration_since(Instant::now())).unwrap_or_default();

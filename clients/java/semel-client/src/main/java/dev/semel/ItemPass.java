@@ -441,6 +441,11 @@ final class ItemPass<I> {
             throw new NeedsPersonException("different items have the id '" + source.conflict + "', and only the first "
                     + "has run; give the others ids of their own, or leave them out, and then run `semel continue`");
         }
+        if (error instanceof NoEffectException && hasStopped && lookAt != NEVER) {
+            // An earlier attempt would only be refused, and its wait would hide this failure.
+            long millis = (long) Math.ceil(Math.max(lookAt - clock.now(), 0));
+            throw new NoEffectException(error.getMessage(), Duration.ofMillis(millis));
+        }
         if (error != null) {
             throw Throwables.<RuntimeException>rethrow(error);
         }
