@@ -453,6 +453,11 @@ impl<'a> Run<'a> {
         }
         let now = self.now();
         self.faults.end(&mut self.sim, now);
+        // A cluster that is lost can't be stopped, and the operator restores only by a clock that shows the true date.
+        while self.options.idle_hours > 0 && !self.faults.restores.is_quiet() && self.now() < now + LIVENESS_MS {
+            self.step()?;
+        }
+        let now = self.now();
         if self.options.idle_hours > 0 {
             self.faults.idle(&mut self.sim, now, self.options);
             self.watched.confirmed_ms = self.faults.confirmation.map_or(0, |(_, ms)| ms);
