@@ -90,7 +90,7 @@ pub struct AnswerRecovery {
     /// For such a step: the finished ones that its claim has asked for.
     pub finished: Option<Box<Finished>>,
     /// For an open call whose result was asked for: the items that are done and declined, by the name of their step.
-    pub step_items: std::collections::BTreeMap<String, (u32, u32)>,
+    pub step_items: Box<[(String, (u32, u32))]>,
     /// Set if the step's check must run first.
     pub check: Option<Check>,
     /// Set if the call waits for an outcome.

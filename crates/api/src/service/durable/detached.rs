@@ -181,7 +181,7 @@ fn answer_of(
     };
     if matches!(found, Found::InProgress { .. } | Found::Indeterminate { .. }) {
         recovery.open_call = open_call(replica, call);
-        recovery.step_items = crate::service::read::items::counts(replica, caller, call);
+        recovery.step_items = crate::service::read::items::counts(replica, caller, call).into_iter().collect();
     }
     recovery.feature_level = is_promised(replica, call).then(|| Feature::CallProgress.level());
     Ok(ClaimAnswer { attempt_id: Uuid([0; 16]), index, found, recovery })
