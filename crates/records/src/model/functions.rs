@@ -126,7 +126,11 @@ impl Model {
             return Said::Refused(Code::OutcomeTooLarge);
         }
         match self.noted_claim(read, actual) {
-            Said::New { .. } => drop(self.complete(step, self.records[step].clone(), of.fence.0, result)),
+            Said::New { .. } => {
+                self.complete(step, self.records[step].clone(), of.fence.0, result);
+                // The links inside it are no longer owed, which may end a divergence.
+                self.reach(step, &of, &read.options);
+            }
             Said::Completed { .. } => {}
             refused @ (Said::Refused(_) | Said::Moved) => return refused,
             _ => return WRONG_STATE,
