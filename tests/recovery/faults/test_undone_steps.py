@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 from calls import CALL, NAME, connect, needing_a_person, semel, start, tenant_flags
-from kit import Sandbox
+from kit import Sandbox, until
 from test_restore import clock
 
 
@@ -40,6 +40,7 @@ def test_an_optional_step_never_runs_after_its_undo(box: Sandbox, kind: str, und
     # The paid order shows that a worker would have run the step by now.
     is_provider_up = True
     node.kill().start(**clock(600)).wait_ready()
+    until(client.finish_due, "the paid order to be due")
     client.finish_due()
     assert effects == {"revoke refused": 1, "grant paid": 1}
     call, step = sorted(needing_a_person(node), key=lambda one: one["record"]["operation"])
@@ -78,7 +79,7 @@ def test_one_decision_retries_the_optional_steps_of_a_function(box: Sandbox) -> 
     is_provider_up = True
     assert box.json("continue", "checkout", "--reason=nothing undoes it", *tenant_flags(node)) == {"continued": 2}
     node.kill().start(**clock(600)).wait_ready()
-    client.finish_due()
+    until(lambda: (client.finish_due(), len(mails) >= 2)[1], "both calls to be due")
     assert mails == {"cart-6": 1, "cart-8": 1}
     box.run("continue", "checkout", "--reason=again", *tenant_flags(node), status=1)
 
