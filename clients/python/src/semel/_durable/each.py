@@ -38,7 +38,7 @@ class Each(Kinds):
         limit: int,
     ) -> Any:
         async def call(row: Any, key: str) -> object:
-            with nullcontext() if self._is_async or limit == 1 else self._in_context():  # It has a thread of its own.
+            with nullcontext() if self._is_async or limit == 1 else self._in_context():  # It runs in a pool thread.
                 return await self._awaited(name, function(row, key))
 
         async def work(lane: Lane) -> Ending:

@@ -167,7 +167,7 @@ class ItemWrites:
             self._timer, self._timer_at = self._client.renewals.at(at_ms / 1000, self._tick), at_ms
 
     def _tick(self) -> None:
-        """Runs in a thread of its own, because the pass may be waiting for the application."""
+        """Runs in a timer thread, because the pass may be blocked in the application's code."""
         with self._lock:
             now, self._timer_at = self._now(), inf
             is_report_due = bool(self._reports) and now >= (self._reports[0].queued_at + CARRY_S) * 1000

@@ -20,7 +20,7 @@ batches: contextvars.ContextVar[tuple[Batch, ...]] = contextvars.ContextVar("sem
 
 
 def _start_thread(work: Callable[[], None]) -> threading.Thread:
-    """The thread has the context variables of its starter, and database connections of its own."""
+    """Starts a thread with a copy of the caller's context. Its database connections close when it ends."""
 
     def run() -> None:
         is_own_thread.set(True)
@@ -36,7 +36,7 @@ def _start_thread(work: Callable[[], None]) -> threading.Thread:
 
 
 class Pool:
-    """Runs jobs in tasks, or in up to `size` threads. Whoever starts them counts them, and they raise nothing."""
+    """Runs jobs in tasks, or in up to `size` threads. The caller limits concurrency, and jobs must not raise."""
 
     def __init__(self, is_async: bool, size: int) -> None:
         self._is_async, self._size = is_async, size

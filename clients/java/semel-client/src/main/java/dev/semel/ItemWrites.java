@@ -214,7 +214,7 @@ final class ItemWrites implements AutoCloseable {
         }
     }
 
-    /** Runs on a thread of its own, because the pass may be waiting for the application. */
+    /** Runs on the timer thread, because the pass may be blocked in the application's code. */
     private void tick() {
         List<Grant> due = new ArrayList<>();
         boolean isReportDue;

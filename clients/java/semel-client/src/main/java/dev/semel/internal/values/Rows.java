@@ -74,7 +74,7 @@ public final class Rows {
         return digest(row, MAX_VALUES);
     }
 
-    /** Whether the row, or one of its own members, can be read only once, as an iterator or a stream can. */
+    /** Whether the row or one of its fields is single-use, such as an iterator or a stream. */
     public static boolean isReadOnce(Object row) {
         boolean isTuple = row instanceof Record || row instanceof Collection || row instanceof Map
                 || row instanceof Map.Entry || row instanceof Object[];
