@@ -48,7 +48,7 @@ def site_path(file: Path) -> Path:
     path = file.relative_to(ROOT)
     if path.name == "README.md":
         return path.with_name("index.md")
-    return path if path.suffix in (".md", ".png") else path.with_name(f"{path.name}.txt")
+    return path if path.suffix in (".md", ".png", ".svg") else path.with_name(f"{path.name}.txt")
 
 
 def stage(file: Path, source: Path, staged: list[Path]) -> None:
