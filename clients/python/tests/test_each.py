@@ -13,7 +13,7 @@ import tracemalloc
 
 import pytest
 import semel
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from semel import ConfigurationError, Counts, Declined, Later, NeedsPerson, NoEffect, Pending
 from semel._attempt.answers import outcome_of_refusal
@@ -220,6 +220,10 @@ class Opaque:
 
 
 @given(JSON, JSON, st.sampled_from([lambda value: value, Opaque, lambda value: Payout(1, {"all": [value]})]))
+@example([], 0, Opaque)
+@example([[1], 1], [1, [1]], Opaque)
+@example([None, Payout(1, 2)], [Payout(1, 2), None], list)
+@example({}, set(), Opaque)
 def test_items_are_told_apart_by_their_values(one, other, wrap):
     assert digest(wrap(one)) == digest(wrap(copy.deepcopy(one)))
     assert one == other or digest(wrap(one)) != digest(wrap(other))

@@ -24,20 +24,20 @@ def digest(row: object) -> int:
     for at, value in enumerate(values):  # The list grows on the way.
         if isinstance(value, _SCALARS):
             continue
-        values[at], room = None, VALUES_MAX - len(values)
+        # Its shape takes its place, as a tuple, so that the length of a list never reads as a number.
+        room = VALUES_MAX - len(values)
         if isinstance(value, Mapping):
             names = sorted((name for name in islice(value, room) if name not in _ORM_STATE), key=repr)
-            values[at] = names
+            values[at] = ("mapping", names)
             values += [value[name] for name in names]
         elif isinstance(value, Set):
-            values[at] = sorted(map(repr, islice(value, room)))
+            values[at] = ("set", sorted(map(repr, islice(value, room))))
         elif isinstance(value, Sequence):
-            values[at] = len(value)
+            values[at] = ("sequence", len(value))
             values += islice(value, room)
-        elif (state := object.__getstate__(value)) is None:
-            values[at] = value
-        elif room:
-            values.append(state)
+        elif (state := object.__getstate__(value)) is not None:
+            values[at] = ("object",)
+            values += [state][:room]
     number = abs(hash(repr(values)))
     return number if len(values) < VALUES_MAX else ~number
 
