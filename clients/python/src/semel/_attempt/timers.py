@@ -39,6 +39,9 @@ class Renewals:
             self._reset()
         with self._changed:
             self._count += 1
+            # Cancelled renewals would otherwise pile up behind one that is still wanted, such as a mailing's.
+            if len(self._due) > 2 * len(self._wanted):
+                self._due = sorted(entry for entry in self._due if entry[1] in self._wanted)
             heapq.heappush(self._due, (when, self._count))
             self._wanted[self._count] = renew
             if self._thread is None:
