@@ -3,7 +3,7 @@
 A line that begins with `$ ` is a command of a shell that lives as long as the page; `> ` continues it. What follows is what
 it prints. What differs from run to run is compared by what it is: a time with a time, a random id with an id; positions
 (fences, versions) may be others than on the page, but the same one is the same one throughout. A line `…` stands for any number of lines.
-Commands run as written, apart from their ports, so a page must capture a fence in a variable. A python or toml block whose first
+Commands run as written, apart from their ports, so a page must capture a fence in a variable. A python, toml or sh block whose first
 line is a comment with a file name is saved under that name first.
 
 A command `semel dev …` or `semel proxy …` goes on in the background, until a `kill %1` where there is one; its page line ends in ` &` or not. A proxy's upstream on
@@ -38,7 +38,7 @@ sys.path.insert(0, str(ROOT / "clients" / "python" / "src"))
 from tests.node import BINARY, Node, scratch  # noqa: E402
 
 BLOCK = re.compile(r"^```console\n(.*?)^```$", re.S | re.M)
-FILE = re.compile(r"^```(?:python|toml)\n(# ([\w-]+\.(?:py|toml))\n.*?)^```$", re.S | re.M)
+FILE = re.compile(r"^```(?:python|toml|sh)\n(# ([\w-]+\.(?:py|toml|sh))\n.*?)^```$", re.S | re.M)
 #: The ports of the page: nodes 1 to 3, clients, peers and operators of each.
 PORTS = [7171 + 10 * node + role for node in range(3) for role in range(3)]
 #: The proxy's, counted from the first.

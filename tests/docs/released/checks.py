@@ -42,7 +42,7 @@ def checks_of(example: Example) -> list[Check]:
         return [settings.compare_help]
     if language == "python" and page.startswith("clients/"):
         return [programs.type_python, programs.run_python]
-    if re.match(r"# [\w-]+\.(py|toml)\n", example.text):
+    if re.match(r"# [\w-]+\.(py|toml|sh)\n", example.text):
         return [sessions.follow_console]  # The page's commands use this file.
     if language == "ini" and example.text.startswith("SEMEL_"):
         return [settings.load_variables]
