@@ -13,8 +13,9 @@ import console  # noqa: E402
 from tests.node import WithNode  # noqa: E402
 
 PAGES_AT_ONCE = 4
-# The tests in start/ run the Rust page.
-DOCS = [page for page in sorted((console.ROOT / "docs").rglob("*.md")) if page.name != "rust.md"]
+#: The tests in start/ run these pages.
+WALK_THROUGHS = {console.ROOT / "docs" / name for name in ("rust.md", "proxy.md")}
+DOCS = sorted(set((console.ROOT / "docs").rglob("*.md")) - WALK_THROUGHS)
 
 
 class Console(WithNode):

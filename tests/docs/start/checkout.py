@@ -45,6 +45,8 @@ dev) set -- "$@" --listen 127.0.0.1:7171 --peer-listen 127.0.0.1:7172 --admin-li
 proxy) set -- "$@" --listen 127.0.0.1:8080 ;;
 esac
 """
+#: Words that differ from run to run: a time, and the name that a proxy derives from its upstream's port.
+VARYING = (r"\d{4}-\d\d-\d\dT[\d:.]{12}Z", r"proxy:[0-9a-f]{12}")
 DEFAULT_PORTS = {"semel dev": "7171", "semel proxy": "8080"}
 
 
@@ -55,11 +57,6 @@ def sections(name: str, *markers: str) -> list[Block]:
 
 def outline(name: str) -> list[str]:
     return OUTLINE if name in LANGUAGES else ["install", *CHECKOUT]
-
-
-def word_count(text: str) -> int:
-    """The words that a reader sees, with the code."""
-    return len(re.sub(r"<!--.*?-->", "", text).split())
 
 
 def installation(name: str) -> list[Block]:
@@ -148,7 +145,11 @@ class Reader:
             until(lambda: socket.create_connection(("127.0.0.1", int(self.ports[port]))), line).close()
 
 
+def word_shape(word: str) -> str:
+    return next((kind for kind in VARYING if re.fullmatch(kind, word)), re.escape(word))
+
+
 def shape(line: str) -> str:
     """A pattern for a line. In a crash test's report, the numbers depend on the seed and on timing."""
-    pattern = r"\s*" + r"\s+".join(map(re.escape, line.split()))
+    pattern = r"\s*" + r"\s+".join(map(word_shape, line.split()))
     return re.sub(r"\d+", r"\\d+", pattern) if re.search(r"\b(once|held)\b", line) else pattern
