@@ -70,9 +70,8 @@ class Break:
 
 def listed_breaks(listing: str, changelog: str) -> list[Break]:
     unreleased = changelog.partition(f"\n## {RELEASE}\n")[0]
-    # The first table of a version lists its breaks.
-    table = unreleased.partition("\n|")[2].partition("\n\n")[0]
-    rows = {title.rstrip(".") for title in re.findall(r"^\| \*\*(.+?)\*\*", table, re.M)}
+    section = re.split(r"\n#{2,3} ", unreleased.partition("\n### Breaks\n")[2])[0]
+    rows = {title.rstrip(".") for title in re.findall(r"^- \*\*(.+?)\*\*", section, re.M)}
     breaks = [Break(row, *entry) for row, entries in tomllib.loads(listing).items() for entry in entries.items()]
     for one in breaks:
         assert one.row in rows, f"the changelog has no break **{one.row}** since {RELEASE}, only {sorted(rows)}"

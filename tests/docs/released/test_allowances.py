@@ -7,15 +7,19 @@ from sessions import Session
 CHANGELOG = f"""
 ## Next
 ### Breaks
-| What changes | Who is affected | What they gain | The step |
-| **Routes have no steps.** More | a | b | c |
+#### Operators
+- **A flag is renamed.** More
+
+#### Go
+- **Routes have no steps.** More
+  *Step:* **Not a title**
 
 ### Other changes
-| **Not a break** | a |
+- **Not a break**
 
 ## {RELEASE}
 ### Breaks
-| **An earlier break** | a | b | c |
+- **An earlier break**
 """
 
 
@@ -28,6 +32,7 @@ def test_an_entry_names_its_row_and_one_example():
     ("row", "entry", "error"),
     [
         ("Not a break", '"clients/go/README.md:10" = "removed"', "has no break"),
+        ("Not a title", '"clients/go/README.md:10" = "removed"', "has no break"),
         ("An earlier break", '"clients/go/README.md:10" = "removed"', "has no break"),
         ("Routes have no steps", '"clients/go/README.md" = "removed"', "name one example"),
         ("Routes have no steps", '"examples/orders.rs" = "removed"', "give its replacements"),
