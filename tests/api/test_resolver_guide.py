@@ -7,7 +7,7 @@ import sys
 from durable import Api, Call
 from kit import ROOT, Sandbox, start_dev
 
-GUIDE = (ROOT / "docs/operations/settling.md").read_text("utf-8")
+GUIDE = (ROOT / "docs/operations/resolvers.md").read_text("utf-8")
 
 
 def test_the_guides_resolver_finds_a_step_by_the_labels_of_its_call(box: Sandbox) -> None:

@@ -1,4 +1,4 @@
-"""Follows docs/operations/deployment.md from the install to a restore."""
+"""Follows docs/operations/kubernetes.md from the install to a restore."""
 
 import json
 import re

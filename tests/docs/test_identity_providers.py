@@ -1,4 +1,4 @@
-"""docs/operations/security.md, with the real binary and a mock issuer on loopback."""
+"""docs/operations/identity-providers.md, with the real binary and a mock issuer on loopback."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from kit import ROOT, Node, Sandbox, until
 from mock_issuer import DISCOVERY, MockIssuer, SigningKey
 
-PAGE = (ROOT / "docs/operations/security.md").read_text("utf-8")
+PAGE = (ROOT / "docs/operations/identity-providers.md").read_text("utf-8")
 RULE = 'subject = "billing"\npermissions = ["claim"]'
 KEY = SigningKey("one")
 

@@ -1,5 +1,5 @@
-"""A node that takes JSON Web Tokens of an identity provider, as docs/operations/security.md says: in a process of its own, with keys and
-signatures that openssl makes."""
+"""A node that takes JSON Web Tokens of an identity provider, as docs/operations/identity-providers.md says: in a
+process of its own, with keys and signatures that openssl makes."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class Tokens(unittest.TestCase):
         modulus = openssl("rsa", "-in", self.key, "-noout", "-modulus").decode().strip().partition("=")[2]
         self.jwk = {"kty": "RSA", "kid": "one", "use": "sig", "n": letters(bytes.fromhex(modulus)), "e": "AQAB"}
         self.write_keys(self.jwk)
-        table = re.search(r"^```toml\n(\[auth\.jwt\]\n.*?)^```$", (ROOT / "docs/operations/security.md").read_text("utf-8"), re.M | re.S)
+        table = re.search(r"^```toml\n(\[auth\.jwt\]\n.*?)^```$", (ROOT / "docs/operations/identity-providers.md").read_text("utf-8"), re.M | re.S)
         assert table
         ports = [port() for _ in range(3)]
         names = zip(("listen", "peer_listen", "admin_listen"), ports)

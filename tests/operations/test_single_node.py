@@ -1,4 +1,4 @@
-"""A node on a platform, with the variables of docs/operations/deployment.md."""
+"""A node on a platform, with the variables of docs/operations/containers.md."""
 
 import os
 import re

@@ -9,6 +9,6 @@ from kit import ROOT, SEMEL
 
 def test_the_drill_in_a_bucket(site):
     env = site.box.env | {"SEMEL_BIN": str(SEMEL), "BACKUPS": "s3://backups/drill"}
-    command = [sys.executable, "tests/docs/console.py", "docs/operations/restore.md"]
+    command = [sys.executable, "tests/docs/console.py", "docs/operations/backup.md"]
     subprocess.run(command, cwd=ROOT, env=env, check=True)
     assert backed_up(site, "s3://backups/drill/continuous")["records"] == "1"

@@ -1,4 +1,4 @@
-"""The move of a cluster in docs/operations/restore.md while orders arrive. README.md has the method."""
+"""The move of a cluster in docs/operations/nodes.md while orders arrive. README.md has the method."""
 
 import re
 
