@@ -36,11 +36,11 @@ const NEVER_IMPORTS: &[(&str, &[&str])] = &[
     ("wal", &["store", "records", "backup"]),
     ("store", &["wal", "backup"]),
     ("backup", &["wal"]),
-    ("seal", &["store", "wal"]),
+    ("encryption", &["store", "wal"]),
     ("auth", &["store", "wal", "service", "rpc", "http"]),
     ("service", &["wal", "rpc", "http"]),
-    ("rpc", &["store", "wal", "seal"]),
-    ("http", &["store", "wal", "seal"]),
+    ("rpc", &["store", "wal", "encryption"]),
+    ("http", &["store", "wal", "encryption"]),
 ];
 
 /// The layers of the Raft crate. Each imports only those before it.

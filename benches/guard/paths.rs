@@ -24,7 +24,7 @@ use semel_records::{
 };
 use semel_storage::{
     disk::OsDisk,
-    seal::Keychain,
+    encryption::Keychain,
     store::{
         memory::MemoryEngine,
         records::{Mark, Records},

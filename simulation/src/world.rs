@@ -46,7 +46,7 @@ use semel_records::{
 };
 use semel_runtime::net::Net;
 use semel_storage::{
-    seal::key_file::KeySource,
+    encryption::key_file::KeySource,
     store::records::{META_MARK, Records},
 };
 use turmoil::Sim;

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use semel_core::{json::Json, limits};
 use semel_storage::{
     disk::OsDisk,
-    seal::{
+    encryption::{
         Keychain,
         key_file::{KeyFileError, KeySource, generate},
     },

@@ -26,7 +26,7 @@ use semel_node::config::{
     settings::{ListenerTlsSettings, Settings},
 };
 use semel_runtime::clock::{Clock, SystemClock};
-use semel_storage::seal::key_file::write_private;
+use semel_storage::encryption::key_file::write_private;
 use serde::{Deserialize, Serialize};
 
 use super::{

@@ -30,14 +30,14 @@ use semel_storage::{
     backup,
     backup::{
         Verified,
-        keyed::{Joining, KeyringError},
         manifest::{MANIFEST, Manifest, parse_time, time_text},
         ring::Ring,
+        ring_merge::{KeyringError, RingMerge},
         verify::joined,
     },
     disk::{Disk, OsDisk},
+    encryption::key_file::{KeyFile, KeySource},
     progress::Jobs,
-    seal::key_file::{KeyFile, KeySource},
     store::{
         engine::{EngineCause, EngineError},
         snapshot::read::SnapshotRows,
@@ -150,9 +150,9 @@ impl Restore {
         // The download may have taken hours.
         self.confirm_time = self.confirm_time.map(|time| time.plus_ms(clock.monotonic().as_millis() as u64));
         let lineage_id = verified.manifest.origin.lineage_id;
-        let joining = match Joining::of(&verified.keys, lineage_id, ring.as_ref(), &held, self.close_missing, wall) {
+        let joining = match RingMerge::of(&verified.keys, lineage_id, ring.as_ref(), &held, self.close_missing, wall) {
             // A node that runs may have the key, and judges for itself.
-            Err(KeyringError::Unknown(_)) if self.data_dir.is_none() => Joining::default(),
+            Err(KeyringError::Unknown(_)) if self.data_dir.is_none() => RingMerge::default(),
             Err(error @ KeyringError::Needed) => {
                 return Err(anyhow!(
                     "{error}\nFor a continuous backup, pass the nodes' `backup.keyring_url`. The new nodes also need the \
@@ -304,7 +304,7 @@ impl Restore {
         data_dir: &Path,
         verified: &Verified,
         first: FirstCommand,
-        joining: &Joining,
+        joining: &RingMerge,
     ) -> Result<(), Failure> {
         let disk: Arc<dyn Disk> = Arc::new(OsDisk);
         disk.create_dir_all(data_dir).map_err(RestoreError::from)?;

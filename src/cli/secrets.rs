@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use semel_core::{id::hex, json::Json};
-use semel_storage::seal::key_file::KeyFile;
+use semel_storage::encryption::key_file::KeyFile;
 
 use super::show::member;
 

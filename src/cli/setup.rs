@@ -26,7 +26,7 @@ use hosts::Hosts;
 use kubernetes::{Release, ReleaseFlags};
 use semel_api::auth::TokenFile;
 use semel_core::id::Tenant;
-use semel_storage::seal::key_file;
+use semel_storage::encryption::key_file;
 use serde::{Deserialize, Serialize};
 pub(super) use tokens::{listing_tokens, maintenance_token};
 use zones::{ZoneFlags, Zones};

@@ -10,9 +10,9 @@ pub use console::*;
 mod backups;
 mod client;
 mod command_line;
+mod encryption;
 mod proxy;
 mod requests;
-mod sealing;
 mod storage;
 
 use std::ops::RangeInclusive;
@@ -20,9 +20,9 @@ use std::ops::RangeInclusive;
 pub use backups::*;
 pub use client::*;
 pub use command_line::*;
+pub use encryption::*;
 pub use proxy::*;
 pub use requests::*;
-pub use sealing::*;
 pub use storage::*;
 
 // Identity (shape, judged at the edge).

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use semel_core::{json::Json, refusal::Refusal};
 use semel_raft::Consensus;
 use semel_records::data::{CallsTrusted, Command};
-use semel_storage::seal::{Field, Subject};
+use semel_storage::encryption::{Field, Subject};
 
 const STATEMENT: &str = "no call that is open in the backup has acted, finished or been cancelled in the gap";
 

@@ -40,8 +40,8 @@ use semel_runtime::{entropy, work};
 use semel_storage::{
     backup::{BackupError, Origin, manifest::time_text, ring::Ring, source, source::Written},
     disk::{Disk, DiskError, File, Mode},
+    encryption::{Field, Subject},
     progress::Jobs,
-    seal::{Field, Subject},
     store::snapshot,
 };
 use tokio::{sync::mpsc, time::Instant};

@@ -45,7 +45,7 @@ use semel_api::auth::{TokenText, certificate::CertifiedCaller, jwt::Rules};
 use semel_core::{id::NodeId, limits};
 pub use semel_runtime::settings::{NodeLimits, RaftTimes, Requests};
 use semel_runtime::{duration, text_file};
-use semel_storage::seal::key_file::KeySource;
+use semel_storage::encryption::key_file::KeySource;
 use serde::Deserialize;
 use settings::{AuthSettings, LimitSettings, RaftSettings, Settings};
 

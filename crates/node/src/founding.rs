@@ -10,7 +10,7 @@ use semel_core::{
 use semel_raft::{Addresses, Consensus, FormError};
 use semel_records::data::{Blob, Init, Limits, Policy, Token, Wrapped};
 use semel_runtime::entropy;
-use semel_storage::seal::{Cipher, key::Key};
+use semel_storage::encryption::{Cipher, key::Key};
 use tokio::task::JoinHandle;
 
 use crate::{config::Config, local_address};
@@ -46,7 +46,7 @@ pub(crate) async fn form(
     members: BTreeMap<NodeId, Addresses>,
     founding: &Founding,
 ) -> Result<semel_raft::Forming, FormError> {
-    let secret = Key::draw();
+    let secret = Key::generate();
     let ids = (LineageId(entropy::bytes()), ClusterId(entropy::bytes()));
     let init = Init {
         lineage_id: ids.0,

@@ -22,7 +22,7 @@ use semel_records::{
     rules::State,
 };
 use semel_storage::{
-    seal::{Field, Subject, resealing},
+    encryption::{Field, Subject, reencryption},
     store::overlay::Stretch,
 };
 use tokio::time::Instant;
@@ -256,7 +256,7 @@ impl Keeper {
             // The lock was released, so the record and the keys are read again.
             let state = records.read();
             let cipher = self.consensus.keys().cipher(&*state, pass.of.as_ref())?;
-            match state.load(record).map_or(Ok(None), |head| resealing::record(&*state, &cipher, record, &head)) {
+            match state.load(record).map_or(Ok(None), |head| reencryption::record(&*state, &cipher, record, &head)) {
                 Ok(None) => {}
                 Ok(Some(resealed)) => {
                     bytes += resealed.fields.iter().map(|one| one.field.len()).sum::<usize>();
@@ -286,7 +286,7 @@ impl Keeper {
         let cipher = self.consensus.keys().cipher(&*state, pass.of.as_ref())?;
         let mut commands = Vec::new();
         for token in state.tokens().filter(|token| token.tenant == pass.of) {
-            match resealing::token(&cipher, token) {
+            match reencryption::token(&cipher, token) {
                 Ok(resealed) => commands.extend(
                     resealed.map(|resealed| Arc::new(Logged::from(Command::Resealed(&Resealed::Token(resealed))))),
                 ),

@@ -54,7 +54,7 @@ use semel_runtime::{
 };
 use semel_storage::{
     disk::{Disk, DiskError, Lock, OsDisk},
-    seal::keychain::KeychainError,
+    encryption::keychain::KeychainError,
     store::records::{Observer, OpenEngine, Records},
 };
 use tokio::{sync::watch, task::JoinHandle};

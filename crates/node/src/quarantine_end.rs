@@ -12,7 +12,7 @@ use semel_records::{
         restore::quarantine::{Gap, loss},
     },
 };
-use semel_storage::seal::{Field, Subject};
+use semel_storage::encryption::{Field, Subject};
 
 /// With `is_all_recorded`, it also stores the statement of R65. A repeat changes nothing.
 pub(super) async fn end(consensus: &Consensus, actor: &str, is_all_recorded: bool) -> Result<Json, Refusal> {

@@ -8,7 +8,7 @@ use semel_raft::{
     restore::{RECEIPTS_TRUSTED, receipts_statement, receipts_trusted},
 };
 use semel_records::rules::{State, restore::quarantine::loss};
-use semel_storage::seal::{Field, Subject};
+use semel_storage::encryption::{Field, Subject};
 
 /// Records the statement, and answers with its text.
 pub(super) async fn trust(consensus: &Consensus, actor: &str) -> Result<Json, Refusal> {

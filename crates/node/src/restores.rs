@@ -29,14 +29,14 @@ use semel_runtime::{
 use semel_storage::{
     backup::{
         BackupError,
-        keyed::Joining,
         manifest::{parse_digest, parse_time},
         ring::Ring,
+        ring_merge::RingMerge,
         verify::{Content, check_rows},
     },
     disk::{Disk, Mode},
+    encryption::{EncryptionError, Field, Subject},
     progress::Jobs,
-    seal::{Field, SealError, Subject},
     store::{
         engine::{EngineCause, EngineError},
         snapshot::read::SnapshotRows,
@@ -211,7 +211,7 @@ impl Restores {
             error => failed(&error),
         })?;
         let (ring, held, now) = (head.ring.as_ref(), self.consensus.keys().held(), self.clock.wall());
-        let joining = Joining::of(&keys, origin.lineage_id, ring, &held, head.close_missing, now);
+        let joining = RingMerge::of(&keys, origin.lineage_id, ring, &held, head.close_missing, now);
         let joining = joining.map_err(|error| Refusal::new(Code::WrongState, error.to_string()))?;
         let actor = self.sealed(Field::AuditActor, actor.as_bytes(), &globals, &joining)?;
         let first = FirstCommand::new(&globals, origin.is_final, self.clock.wall(), head.gap, actor)?;
@@ -258,13 +258,13 @@ impl Restores {
     }
 
     /// Encrypts a field of an audit row for the restored cluster. A node that lacks its keys takes no restore.
-    fn sealed(&self, field: Field, text: &[u8], globals: &Globals, joining: &Joining) -> Result<Sealed, Refusal> {
+    fn sealed(&self, field: Field, text: &[u8], globals: &Globals, joining: &RingMerge) -> Result<Sealed, Refusal> {
         let mut state = MemoryState::default();
         *state.globals_mut() = globals.clone();
         joining.table.rows().for_each(|row| state.put_key(row));
         // Nothing is written down before the node is in that cluster.
         let cipher = self.consensus.keys().without_notes().cipher(&state, None).map_err(|error| match error {
-            error @ (SealError::OuterMissing { .. } | SealError::OuterDiffers { .. }) => {
+            error @ (EncryptionError::OuterMissing { .. } | EncryptionError::OuterDiffers { .. }) => {
                 Refusal::new(Code::WrongState, format!("{error}; nothing was restored"))
             }
             error => error.into(),

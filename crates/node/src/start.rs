@@ -21,7 +21,7 @@ use semel_runtime::{
 };
 use semel_storage::{
     disk::{Disk, Lock},
-    seal::Keychain,
+    encryption::Keychain,
     store::{
         directory::{EngineDirectory, EngineKind},
         records::OpenEngine,

@@ -20,7 +20,7 @@ use semel_records::{
     data::{Command, Token, TokensDropped, Wrapped},
     rules::{State, admin::closing::is_closed},
 };
-use semel_storage::seal::Cipher;
+use semel_storage::encryption::Cipher;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::touch::Touch;

@@ -60,7 +60,7 @@ use semel_core::{
 use semel_records::{codec::Logged, data::Applied, rules::State};
 use semel_runtime::net::Listener;
 pub use semel_runtime::settings::Addresses;
-use semel_storage::{seal::Keychain, store::records::Records};
+use semel_storage::{encryption::Keychain, store::records::Records};
 use tokio::{
     sync::{Mutex, watch},
     task::JoinHandle,

@@ -5,9 +5,9 @@
 
 pub mod backup;
 pub mod disk;
+pub mod encryption;
 mod error_chain;
 pub mod progress;
-pub mod seal;
 pub mod store;
 pub mod wal;
 

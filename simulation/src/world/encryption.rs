@@ -8,7 +8,7 @@ use semel_records::{
     codec::Logged,
     data::{Command, Sealed, Wrapped},
 };
-use semel_storage::seal::{
+use semel_storage::encryption::{
     Cipher, Field, Subject,
     cipher::{Holder, Kind},
     key::Key,

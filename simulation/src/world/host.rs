@@ -20,7 +20,7 @@ use semel_records::data::FEATURE_LEVEL;
 use semel_runtime::{fatal, work};
 use semel_storage::{
     disk::fault::FaultDisk,
-    seal::key_file::KeySource,
+    encryption::key_file::KeySource,
     store::{
         engine::{Engine, EngineError},
         memory::MemoryEngine,

@@ -17,7 +17,7 @@ use semel_node::{
     config::{Access, Config, Exposure, Forming, MemberAt, NodeLimits, Overrides, Purpose, Source},
     local_address,
 };
-use semel_storage::seal::key_file::{KeySource, generate};
+use semel_storage::encryption::key_file::{KeySource, generate};
 use watching::Way;
 
 use super::{

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use semel_api::auth::TokenFile;
-use semel_storage::seal::key_file::KeyFile;
+use semel_storage::encryption::key_file::KeyFile;
 
 use super::{
     finding::{

@@ -23,7 +23,7 @@ use semel_node::{
     local_address,
 };
 use semel_runtime::variable;
-use semel_storage::seal::key_file::KeyFile;
+use semel_storage::encryption::key_file::KeyFile;
 use serde_json::json;
 
 use crate::cli::{

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result, ensure};
 use semel_api::auth::TokenFile;
 use semel_core::id::hex;
-use semel_storage::seal::key_file::KeyFile;
+use semel_storage::encryption::key_file::KeyFile;
 use sha2::{Digest, Sha256};
 
 use super::{Directory, SEAL_KEYS, TOKENS};

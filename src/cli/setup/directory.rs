@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use semel_runtime::text_file;
-use semel_storage::seal::key_file::write_private;
+use semel_storage::encryption::key_file::write_private;
 
 pub(super) struct Directory(PathBuf);
 

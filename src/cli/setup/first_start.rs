@@ -6,7 +6,7 @@
 use std::{fs, path::Path};
 
 use anyhow::{Context, Result};
-use semel_storage::seal::key_file::write_private;
+use semel_storage::encryption::key_file::write_private;
 
 use super::{Directory, Plan, copies::checksum, maintenance::RESIDENT};
 

@@ -17,7 +17,7 @@ use semel_records::{
 };
 use semel_storage::{
     backup::ring::Ring,
-    seal::{
+    encryption::{
         Cipher, Field, Subject,
         cipher::{Holder, Kind},
         key_file::{KeyFile, KeySource},
@@ -291,7 +291,7 @@ mod tests {
     use semel_api::http::audit_line;
     use semel_core::id::{LineageId, Position, Time};
     use semel_records::data::{AuditKind, RingState};
-    use semel_storage::seal::{key::Key, key_file::generate};
+    use semel_storage::encryption::{key::Key, key_file::generate};
 
     use super::*;
 
@@ -380,7 +380,7 @@ mod tests {
         let tenant = Tenant::parse("acme").expect("a tenant");
         let lineage_id = LineageId([7; 16]);
         let holder = Holder { lineage_id, tenant: Some(&tenant) };
-        let (root, data) = (Key::draw(), Key::draw());
+        let (root, data) = (Key::generate(), Key::generate());
         let wrapped = holder.wrap(Kind::Root, &root, keys.key(1).expect("key 1"), 1);
         let entry = semel_storage::backup::ring::RingEntry {
             tenant: Some(tenant.clone()),

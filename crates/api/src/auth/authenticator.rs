@@ -27,7 +27,7 @@ use semel_runtime::{
     net::{Proven, Shown},
     work,
 };
-use semel_storage::seal::Cipher;
+use semel_storage::encryption::Cipher;
 use subtle::ConstantTimeEq;
 use tokio::time::Instant;
 

@@ -5,7 +5,7 @@ use semel_records::{
     codec,
     data::{Sealed, Token},
 };
-use semel_storage::seal::{Cipher, Field, Subject};
+use semel_storage::encryption::{Cipher, Field, Subject};
 
 use super::{
     caller::{Caller, Credential, Operations, Scope},

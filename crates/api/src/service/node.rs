@@ -17,7 +17,7 @@ use semel_records::{
     rules::State,
 };
 use semel_storage::{
-    seal::Keychain,
+    encryption::Keychain,
     store::{
         overlay::Overlay,
         records::{Listener, Records},

@@ -10,7 +10,7 @@ use semel_records::{
     codec::{self, Logged},
     data,
 };
-use semel_storage::seal::{self, Cipher, Field};
+use semel_storage::encryption::{self, Cipher, Field};
 
 use super::{
     command::draft::Draft,
@@ -27,8 +27,13 @@ fn nothing_of_a_draft_is_proposed_in_clear() {
 
 fn assert_encrypted(may_bundle: bool) {
     let tenant = Tenant::parse("acme").unwrap();
-    let cipher =
-        Cipher::new(LineageId([1; 16]), Some(tenant.clone()), 1, [(1, seal::key::Key::draw())], Arc::default());
+    let cipher = Cipher::new(
+        LineageId([1; 16]),
+        Some(tenant.clone()),
+        1,
+        [(1, encryption::key::Key::generate())],
+        Arc::default(),
+    );
     let names = Arc::new(Names::of(tenant.clone(), &[3; 32], &[7; 32], Arc::new(cipher)));
     let labels = Labels::parse([("order".to_owned(), "for-nobody".to_owned())].into()).unwrap();
     let record = RecordName {

@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use semel_core::limits;
 use semel_runtime::tls::{Asked, TlsFiles};
-use semel_storage::seal::key_file::KeySource;
+use semel_storage::encryption::key_file::KeySource;
 
 use super::{
     ConfigError, Source,

@@ -1,7 +1,7 @@
 //! Tokens of a sealed cluster, where no two sealings of one scope are alike.
 
 use semel_api::auth::TokenText;
-use semel_storage::seal::key_file::{KeySource, generate};
+use semel_storage::encryption::key_file::{KeySource, generate};
 
 use super::tokens::{Guarded, text};
 

@@ -20,7 +20,7 @@ use semel_records::{
     rules::{State, restore},
 };
 use semel_storage::{
-    seal::{Field, Keychain, Subject},
+    encryption::{Field, Keychain, Subject},
     store::records::Records,
 };
 use tokio::time::{Instant, sleep};

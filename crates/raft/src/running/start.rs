@@ -13,8 +13,8 @@ use semel_runtime::{
 };
 use semel_storage::{
     disk::{Disk, Space},
+    encryption::Keychain,
     progress::Jobs,
-    seal::Keychain,
     store::{
         engine::{EngineCause, EngineError},
         inbox::Inbox,

@@ -1,6 +1,6 @@
 //! Backups that are cut, flipped, swapped and filled with strangers; resumed ones; and the bytes of format 1.
 
-mod keyed;
+mod ring_merge;
 
 use std::{borrow::Cow, fs, path::Path, sync::Arc};
 

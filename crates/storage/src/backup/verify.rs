@@ -19,9 +19,9 @@ use sha2::{Digest, Sha256};
 
 use super::{
     BackupError, Flaw, Origin,
-    keyed::Keys,
     manifest::{MANIFEST, Manifest, ManifestError, part_name, part_number},
     parts::JoinedParts,
+    ring_merge::Keys,
     source::belongs,
 };
 use crate::{

@@ -9,7 +9,7 @@ use semel_records::{
     data::{AuditKind, AuditRow, ChainHead, Sealed},
     rules::{State, admin::audit},
 };
-use semel_storage::seal::{Cipher, Field, Subject};
+use semel_storage::encryption::{Cipher, Field, Subject};
 use sha2::{Digest, Sha256};
 
 use crate::{

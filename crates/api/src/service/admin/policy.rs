@@ -10,7 +10,7 @@ use semel_records::{
     data::{Answer, Command, Effective, LapseRule, Overrides, Patch, Policy, PolicySet},
     rules::{State, admin::policy::effective_recovery},
 };
-use semel_storage::seal::{Field, Subject};
+use semel_storage::encryption::{Field, Subject};
 
 use crate::{
     auth::{Caller, Method},

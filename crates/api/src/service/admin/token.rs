@@ -12,7 +12,7 @@ use semel_records::{
     data::{Answer, Command, Token, TokenCreated, TokenRevoked},
     rules::{State, admin::closing::is_closed},
 };
-use semel_storage::seal::{Cipher, Field, Keychain, Subject};
+use semel_storage::encryption::{Cipher, Field, Keychain, Subject};
 
 use crate::{
     auth::{

@@ -16,7 +16,7 @@ use semel_records::{
     data::{Cancellation, Command, Feature, Head, Identity, NameOwner, Policy, RecordRef, Standing, StateWord},
     rules::{State, admin::policy::effective, key::cancel::Fate},
 };
-use semel_storage::seal::Field;
+use semel_storage::encryption::Field;
 
 use super::wrong_names::{
     Sample, Unused, as_guest, check_not_a_pattern, omitted_former_names, was_claimed_and_cancelled, window_s,

@@ -23,7 +23,7 @@ use semel_records::{
     },
 };
 use semel_runtime::entropy;
-use semel_storage::seal::{Field, Subject, bundle};
+use semel_storage::encryption::{Field, Subject, bundle};
 
 use super::terms::{claim_terms, claim_wakes};
 use crate::{

@@ -8,7 +8,7 @@ use semel_records::{
     data::{self, Answer, Applied, Changed, Command, OutcomeDetails, OwnerCommand, OwnerOption},
     rules::State,
 };
-use semel_storage::seal::Field;
+use semel_storage::encryption::Field;
 
 use super::terms::outcome_labels;
 use crate::{

@@ -15,7 +15,7 @@ use semel_records::{
     data::{self, Applied, CallEnding, Command, Name, OwnerCommand, OwnerOption, StepOf, Stored},
     rules::State,
 };
-use semel_storage::seal::Field;
+use semel_storage::encryption::Field;
 
 use super::{
     draft::Draft,

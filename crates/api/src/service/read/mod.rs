@@ -17,7 +17,7 @@ use semel_records::rules::{
         timeline::{self, HistoryEvent as StoredEvent},
     },
 };
-use semel_storage::seal::Field;
+use semel_storage::encryption::Field;
 
 use super::{
     answer::{HistoryAnswer, HistoryEvent, Record},

@@ -16,7 +16,7 @@ use semel_records::{
     rules::{State, key::in_flight::owner_may_act_ms, restore::quarantine::stands_for_lost},
 };
 use semel_runtime::entropy;
-use semel_storage::seal::Field;
+use semel_storage::encryption::Field;
 
 use super::{
     answer::{OwnerAnswer, Record},

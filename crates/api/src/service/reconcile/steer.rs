@@ -14,7 +14,7 @@ use semel_records::{
     },
 };
 use semel_runtime::entropy;
-use semel_storage::seal::Field;
+use semel_storage::encryption::Field;
 
 use super::{known, reconciler};
 use crate::{

@@ -16,7 +16,7 @@ use semel_records::{
     data::{Blob, KEPT_REQUEST_FENCE, KeyedDigest, ProposedOutcome, ProposedPoint, RecordRef, Sealed, SearchTerm},
 };
 use semel_runtime::traces;
-use semel_storage::seal::{Cipher, Field, Subject};
+use semel_storage::encryption::{Cipher, Field, Subject};
 
 use super::mac::KeyedMac;
 use crate::service::request::{self, Headers, Labels};

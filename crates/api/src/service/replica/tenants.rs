@@ -13,7 +13,7 @@ use semel_records::{
     rules::{State, admin::closing::is_closed},
 };
 use semel_storage::{
-    seal::{Cipher, Keychain},
+    encryption::{Cipher, Keychain},
     store::records::Records,
 };
 

@@ -9,7 +9,7 @@ use semel_records::{
         restore::losses,
     },
 };
-use semel_storage::seal::Field;
+use semel_storage::encryption::Field;
 
 use super::waiting::{self, waiting};
 use crate::{

@@ -32,7 +32,7 @@ use semel_records::{
         restore::{other_names::may_have_run_elsewhere, quarantine::shown_reason},
     },
 };
-use semel_storage::seal::Field;
+use semel_storage::encryption::Field;
 
 use super::{
     answer::{CANCELLED, Investigation, Outcome, Reason, Record, RecordRecovery},

@@ -14,7 +14,7 @@ use semel_records::{
         key::read,
     },
 };
-use semel_storage::seal::{Field, Subject};
+use semel_storage::encryption::{Field, Subject};
 
 use crate::{
     auth::Caller,

@@ -15,7 +15,7 @@ use super::{
     key::Key,
     key_file::{KeyFile, KeyFileError, KeySource, generate, printed},
     keychain::Keychain,
-    noted::{Noted, NotedError},
+    required_keys::{RequiredKeys, RequiredKeysError},
     *,
 };
 use crate::disk::{Disk, fault::FaultDisk};
@@ -179,7 +179,7 @@ proptest! {
     #[test]
     fn a_key_file_never_panics(text: Vec<u8>) {
         let _ = KeyFile::parse(&text);
-        let _ = Noted::decode(&text);
+        let _ = RequiredKeys::decode(&text);
     }
 }
 
@@ -214,7 +214,7 @@ fn fuzz_key_file() {
     let good = vec![file.into_bytes(), noted().encode().into_bytes()];
     let words = &["[[key]]", "id = ", "key = ", "\"", "=", "4294967296", "\"keys\":", "{", "[", "null"];
     Target { name: "key-file", good, words, cases: 3000 }
-        .run(|_| {}, |bytes| [KeyFile::parse(bytes).is_ok(), Noted::decode(bytes).is_ok()].contains(&true));
+        .run(|_| {}, |bytes| [KeyFile::parse(bytes).is_ok(), RequiredKeys::decode(bytes).is_ok()].contains(&true));
 }
 
 #[test]
@@ -222,15 +222,18 @@ fn what_does_not_open_is_counted() {
     let unreadable = Arc::default();
     let cipher = Cipher::new(LINEAGE, None, 1, [(1, key())], Arc::clone(&unreadable));
     let sealed = cipher.seal(Field::Reason, record(1), "why".as_bytes());
-    assert!(matches!(cipher.open(Field::Reason, record(2), &sealed), Err(SealError::NotAuthentic)));
+    assert!(matches!(cipher.open(Field::Reason, record(2), &sealed), Err(EncryptionError::NotAuthentic)));
     let elsewhere = Sealed { key_id: 2, ..sealed };
-    assert!(matches!(cipher.open(Field::Reason, record(1), &elsewhere), Err(SealError::KeyMissing { key_id: 2 })));
+    assert!(matches!(
+        cipher.open(Field::Reason, record(1), &elsewhere),
+        Err(EncryptionError::KeyMissing { key_id: 2 })
+    ));
     // S3: what is in clear is no field of a sealed tenant.
     assert!(matches!(
         cipher.open(Field::Reason, record(1), &Sealed::plain("why".as_bytes())),
-        Err(SealError::NotAuthentic)
+        Err(EncryptionError::NotAuthentic)
     ));
-    let refusal = semel_core::refusal::Refusal::from(SealError::NotAuthentic);
+    let refusal = semel_core::refusal::Refusal::from(EncryptionError::NotAuthentic);
     assert_eq!(refusal.code, semel_core::refusal::Code::Internal);
     assert_eq!(unreadable.load(std::sync::atomic::Ordering::Relaxed), 3);
 }
@@ -301,18 +304,18 @@ fn a_key_command_is_bounded_in_everything() {
     assert!(matches!(nobody, Err(KeyFileError::Run { .. })));
 }
 
-fn noted() -> Noted {
+fn noted() -> RequiredKeys {
     let check = key().check();
-    Noted { lineage_id: LINEAGE, current: 1, keys: vec![OuterKey { id: 1, check }] }
+    RequiredKeys { lineage_id: LINEAGE, current: 1, keys: vec![OuterKey { id: 1, check }] }
 }
 
 #[test]
 fn a_start_with_other_keys_says_which_and_changes_nothing() {
     let keys = |text: String| KeyFile::parse(text.as_bytes()).ok().unwrap();
     let other = KEYS.replace("AAEC", "BAEC");
-    noted().judge(&keys(KEYS.to_owned())).unwrap();
-    let said = |noted: &Noted, keys: &KeyFile| noted.judge(keys).unwrap_err().to_string();
-    let two = Noted { keys: vec![OuterKey { id: 2, check: [0; 8] }], current: 2, ..noted() };
+    noted().check(&keys(KEYS.to_owned())).unwrap();
+    let said = |noted: &RequiredKeys, keys: &KeyFile| noted.check(keys).unwrap_err().to_string();
+    let two = RequiredKeys { keys: vec![OuterKey { id: 2, check: [0; 8] }], current: 2, ..noted() };
     let missing = "encryption key 2 is missing (found: 1); nothing was changed";
     assert_eq!(said(&two, &keys(KEYS.to_owned())), missing);
     assert_eq!(said(&two, &KeyFile::default()), missing.replace(": 1", ": none"));
@@ -325,10 +328,10 @@ fn what_is_noted_is_read_back() {
     let disk = FaultDisk::new();
     let dir = PathBuf::from("/data");
     disk.create_dir_all(&dir).unwrap();
-    assert!(Noted::read(&disk, &dir).unwrap().is_none());
+    assert!(RequiredKeys::read(&disk, &dir).unwrap().is_none());
     noted().write(&disk, &dir).unwrap();
     noted().write(&disk, &dir).unwrap();
-    assert_eq!(Noted::read(&disk, &dir).unwrap(), Some(noted()));
+    assert_eq!(RequiredKeys::read(&disk, &dir).unwrap(), Some(noted()));
     let text = noted().encode();
     assert_eq!(
         text,
@@ -336,9 +339,9 @@ fn what_is_noted_is_read_back() {
          \"keys\":[{\"id\":1,\"check\":\"53edd2a5f774efe3\"}]}\n"
     );
     let newer = text.replace("\"version\":1", "\"version\":2");
-    assert!(matches!(Noted::decode(newer.as_bytes()), Err(NotedError::Version(2))));
+    assert!(matches!(RequiredKeys::decode(newer.as_bytes()), Err(RequiredKeysError::Version(2))));
     let absent = text.replace("\"current\":1", "\"current\":2");
-    assert!(matches!(Noted::decode(absent.as_bytes()), Err(NotedError::Damaged)));
+    assert!(matches!(RequiredKeys::decode(absent.as_bytes()), Err(RequiredKeysError::Damaged)));
 }
 
 fn init() -> Init {
@@ -404,10 +407,10 @@ fn without_its_key_a_sealed_cluster_stays_shut() {
     run(&mut state, opening);
     let none = Keychain::default();
     let other = Keychain::of(KeyFile::parse(KEYS.replace("AAEC", "BAEC").as_bytes()).ok().unwrap());
-    assert!(matches!(none.cipher(&state, Some(&acme)), Err(SealError::OuterMissing { id: 1 })));
-    assert!(matches!(other.cipher(&state, Some(&acme)), Err(SealError::OuterDiffers { id: 1 })));
+    assert!(matches!(none.cipher(&state, Some(&acme)), Err(EncryptionError::OuterMissing { id: 1 })));
+    assert!(matches!(other.cipher(&state, Some(&acme)), Err(EncryptionError::OuterDiffers { id: 1 })));
     assert!(none.opening(&state, &tenant("b")).is_err());
-    assert!(matches!(keychain().cipher(&state, Some(&tenant("b"))), Err(SealError::Absent("data"))));
+    assert!(matches!(keychain().cipher(&state, Some(&tenant("b"))), Err(EncryptionError::Absent("data"))));
     let refusal = semel_core::refusal::Refusal::from(none.cipher(&state, None).err().unwrap());
     assert_eq!(refusal.code, semel_core::refusal::Code::Unavailable);
     // Opened without keys, as by a node that has not heard of the sealing yet.
@@ -459,7 +462,7 @@ fn root_keys_open_under_another_key_and_say_the_same() {
     let (actor, detail) = (sealed.clone(), sealed.clone());
     run(&mut state, Command::KeyRotated(&KeyRotated { outer: held[1], actor, detail }).into());
     assert_eq!(both.rewrapped(&state, 1).unwrap().len(), 1);
-    assert!(matches!(keychain().rewrapped(&state, 9), Err(SealError::OuterMissing { id: 2 })));
+    assert!(matches!(keychain().rewrapped(&state, 9), Err(EncryptionError::OuterMissing { id: 2 })));
     let roots = both.rewrapped(&state, 9).unwrap();
     assert_eq!(roots.len(), 2);
     run(&mut state, Command::RootsRewrapped(&RootsRewrapped { roots }).into());
@@ -468,7 +471,7 @@ fn root_keys_open_under_another_key_and_say_the_same() {
     let later = Keychain::of(KeyFile::parse(text.as_bytes()).ok().unwrap());
     let opened = later.cipher(&state, Some(&acme)).unwrap().open(Field::Reason, record(1), &sealed).unwrap();
     assert_eq!(opened, "why");
-    assert!(matches!(keychain().cipher(&state, Some(&acme)), Err(SealError::OuterMissing { id: 2 })));
+    assert!(matches!(keychain().cipher(&state, Some(&acme)), Err(EncryptionError::OuterMissing { id: 2 })));
 }
 
 const TWO_ALONE: &[u8] = b"\nid = 2\nkey = \"BBECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=\"\n";

@@ -8,7 +8,7 @@ use semel_core::id::{Fence, Operation, Principal, hex};
 use semel_records::data::Blob;
 
 use super::*;
-use crate::seal::tests::{LINEAGE, bytes, golden, key, record, tenant};
+use crate::encryption::tests::{LINEAGE, bytes, golden, key, record, tenant};
 
 const FIELDS: [Field; 3] = [Field::Id, Field::Fingerprints, Field::Actor];
 const UUID: &str = "00112233-4455-6677-8899-aabbccddeeff";

@@ -90,7 +90,7 @@ impl std::fmt::Display for Names {
 
 /// The rows that a ring adds to a backup, and what it closes.
 #[derive(Clone, Debug, Default)]
-pub struct Joining {
+pub struct RingMerge {
     /// The keys of the whole state.
     pub table: KeyTable,
     closed: BTreeSet<Tenant>,
@@ -98,7 +98,7 @@ pub struct Joining {
     closed_here: BTreeSet<Tenant>,
 }
 
-impl Joining {
+impl RingMerge {
     /// Judges a ring by what a backup holds. `held` are the key-encryption keys at hand: the ring may be of after another one
     /// than the backup knows has taken over. `now` is when tenants that the ring lacks are closed.
     ///

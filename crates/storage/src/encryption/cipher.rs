@@ -15,7 +15,7 @@ use semel_core::id::{self, Fence, KeyedHash, LineageId, Tenant};
 use semel_records::data::{Blob, Sealed, Wrapped};
 use semel_runtime::entropy;
 
-use super::{Field, SealError, bundle, key::Key};
+use super::{EncryptionError, Field, bundle, key::Key};
 
 pub(super) const NONCE_BYTES: usize = 24;
 const TAG_BYTES: usize = 16;
@@ -116,7 +116,7 @@ impl Cipher {
             Some(key) => encrypted(key, &entropy::bytes(), &bound(current), &plaintext),
             None if current == 0 => return Sealed::plain(plaintext),
             // Its keys were destroyed: under one that is nobody's, and refused where it is applied.
-            None => encrypted(&aead(&Key::draw()), &entropy::bytes(), &bound(current), &plaintext),
+            None => encrypted(&aead(&Key::generate()), &entropy::bytes(), &bound(current), &plaintext),
         };
         Sealed { key_id: current, bytes: Blob(bytes.into()) }
     }
@@ -124,8 +124,8 @@ impl Cipher {
     /// Opens a field that carries no fence.
     ///
     /// # Errors
-    /// [`SealError`]: its key is not at hand, or it is not what was sealed there (S1).
-    pub fn open(&self, field: Field, subject: Subject, sealed: &Sealed) -> Result<Bytes, SealError> {
+    /// [`EncryptionError`]: its key is not at hand, or it is not what was sealed there (S1).
+    pub fn open(&self, field: Field, subject: Subject, sealed: &Sealed) -> Result<Bytes, EncryptionError> {
         self.open_bound(field, subject, NO_FENCE, sealed)
     }
 
@@ -139,11 +139,17 @@ impl Cipher {
         subject: Subject,
         fence: Fence,
         sealed: &Sealed,
-    ) -> Result<Bytes, SealError> {
+    ) -> Result<Bytes, EncryptionError> {
         self.open_bound(field, subject, fence.0, sealed)
     }
 
-    fn open_bound(&self, field: Field, subject: Subject, fence: u64, sealed: &Sealed) -> Result<Bytes, SealError> {
+    fn open_bound(
+        &self,
+        field: Field,
+        subject: Subject,
+        fence: u64,
+        sealed: &Sealed,
+    ) -> Result<Bytes, EncryptionError> {
         let keys = self.keys.load();
         if sealed.key_id == 0 && keys.takes_clear {
             return Ok(sealed.bytes.0.clone());
@@ -154,11 +160,11 @@ impl Cipher {
                 let open_as = |tag| decrypted(key, &self.bound(tag, subject, fence, sealed.key_id), &sealed.bytes.0);
                 let tenant = self.tenant().filter(|_| bundle::holds(field));
                 let bundled = tenant.and_then(|tenant| bundle::extract(field, tenant, &open_as(bundle::TAG)?));
-                bundled.or_else(|| open_as(field.tag())).ok_or(SealError::NotAuthentic)
+                bundled.or_else(|| open_as(field.tag())).ok_or(EncryptionError::NotAuthentic)
             }
             // In clear, where everything is sealed: nobody can say who wrote it.
-            None if sealed.key_id == 0 => Err(SealError::NotAuthentic),
-            None => Err(SealError::KeyMissing { key_id: sealed.key_id }),
+            None if sealed.key_id == 0 => Err(EncryptionError::NotAuthentic),
+            None => Err(EncryptionError::KeyMissing { key_id: sealed.key_id }),
         };
         if let Err(error) = &opened {
             // S4. Which record it is, its hash tells; nothing of the content is known here.
@@ -250,14 +256,14 @@ impl Holder<'_> {
     /// Unwraps a key; one that is not wrapped is returned as it is.
     ///
     /// # Errors
-    /// [`SealError::NotAuthentic`].
-    pub fn unwrap(self, kind: Kind, wrapped: &Wrapped, outer: &Key) -> Result<Key, SealError> {
+    /// [`EncryptionError::NotAuthentic`].
+    pub fn unwrap(self, kind: Kind, wrapped: &Wrapped, outer: &Key) -> Result<Key, EncryptionError> {
         if wrapped.wrapping_id == 0 {
-            return Key::of(&wrapped.bytes.0).ok_or(SealError::NotAuthentic);
+            return Key::of(&wrapped.bytes.0).ok_or(EncryptionError::NotAuthentic);
         }
         let bound = wrap_bound(self, kind, wrapped.wrapping_id);
         let bytes = decrypted(&aead(outer), &bound, &wrapped.bytes.0).map(zeroize::Zeroizing::new);
-        bytes.and_then(|bytes| Key::of(&bytes)).ok_or(SealError::NotAuthentic)
+        bytes.and_then(|bytes| Key::of(&bytes)).ok_or(EncryptionError::NotAuthentic)
     }
 }
 

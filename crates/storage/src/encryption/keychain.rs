@@ -25,11 +25,11 @@ use semel_records::{
 };
 
 use super::{
-    Field, SealError,
+    EncryptionError, Field,
     cipher::{Cipher, Holder, Kind, Subject},
     key::Key,
     key_file::{KeyFile, KeyFileError, KeySource},
-    noted::{Noted, NotedError, WithSpare},
+    required_keys::{RequiredKeys, RequiredKeysError, WithSpare},
 };
 use crate::disk::Disk;
 
@@ -41,7 +41,7 @@ pub enum KeychainError {
     Keys(#[from] KeyFileError),
     /// They are not those of the node's cluster.
     #[error(transparent)]
-    Noted(#[from] NotedError),
+    RequiredKeys(#[from] RequiredKeysError),
 }
 
 /// Where what a cluster wants is written down, and what stands there.
@@ -53,7 +53,12 @@ struct Notes {
 
 impl Notes {
     /// Updates `seal.json` if it differs. `written` is the content of the mutex.
-    fn save(&self, written: &mut Option<WithSpare>, required: Noted, keys: &KeyFile) -> Result<(), NotedError> {
+    fn save(
+        &self,
+        written: &mut Option<WithSpare>,
+        required: RequiredKeys,
+        keys: &KeyFile,
+    ) -> Result<(), RequiredKeysError> {
         let mut spare = fingerprints(keys);
         spare.retain(|key| !required.keys.contains(key));
         let new = (required, spare);
@@ -113,13 +118,13 @@ impl Keychain {
     /// [`KeychainError`]: the keys can't be read, one is missing, or one is another.
     pub fn read(source: Option<KeySource>, disk: Arc<dyn Disk>, dir: PathBuf) -> Result<Self, KeychainError> {
         let keys = source.as_ref().map(KeyFile::read).transpose()?.unwrap_or_default();
-        let written = Noted::read_with_spare(&*disk, &dir)?;
+        let written = RequiredKeys::read_with_spare(&*disk, &dir)?;
         let mut lacked_key_at_start = false;
         if let Some((noted, spare)) = &written {
             let is_known = |key: &OuterKey| noted.keys.contains(key) || spare.contains(key);
-            match noted.judge(&keys) {
+            match noted.check(&keys) {
                 // The cluster may have rotated to the known key since the file was written. Only the log can tell.
-                Err(NotedError::Missing { .. }) if fingerprints(&keys).iter().any(is_known) => {
+                Err(RequiredKeysError::Missing { .. }) if fingerprints(&keys).iter().any(is_known) => {
                     lacked_key_at_start = true
                 }
                 judged => judged?,
@@ -148,7 +153,7 @@ impl Keychain {
         if let Some((notes, written)) = &mut locked
             && let Some((required, _)) = written.clone()
             // A wrong key file must not make its keys known.
-            && (required.judge(&keys).is_ok() || self.shares_key_with(&keys))
+            && (required.check(&keys).is_ok() || self.shares_key_with(&keys))
         {
             notes.save(written, required, &keys)?;
         }
@@ -187,17 +192,17 @@ impl Keychain {
     /// Whether this node can open what the cluster has sealed. Writes down which keys that takes, before they are used.
     ///
     /// # Errors
-    /// [`SealError`]: a key is missing or another one, or can't be written down.
-    pub fn unlock(&self, globals: &Globals, sealing: &semel_records::data::Sealing) -> Result<(), SealError> {
+    /// [`EncryptionError`]: a key is missing or another one, or can't be written down.
+    pub fn unlock(&self, globals: &Globals, sealing: &semel_records::data::Sealing) -> Result<(), EncryptionError> {
         let Some(formed) = &globals.formed else { return Ok(()) };
-        self.judged(&Noted::of(formed.lineage_id, sealing))
+        self.judged(&RequiredKeys::of(formed.lineage_id, sealing))
     }
 
-    fn judged(&self, wanted: &Noted) -> Result<(), SealError> {
-        match wanted.judge(&self.outer.load()) {
+    fn judged(&self, wanted: &RequiredKeys) -> Result<(), EncryptionError> {
+        match wanted.check(&self.outer.load()) {
             Ok(()) => {}
-            Err(NotedError::Missing { id, .. }) => return Err(SealError::OuterMissing { id }),
-            Err(NotedError::Differs { id }) => return Err(SealError::OuterDiffers { id }),
+            Err(RequiredKeysError::Missing { id, .. }) => return Err(EncryptionError::OuterMissing { id }),
+            Err(RequiredKeysError::Differs { id }) => return Err(EncryptionError::OuterDiffers { id }),
             Err(error) => return Err(error.into()),
         }
         let Some(notes) = &self.notes else { return Ok(()) };
@@ -211,15 +216,15 @@ impl Keychain {
     /// The cipher of a tenant, or of the cluster: the null cipher where its fields are not sealed.
     ///
     /// # Errors
-    /// [`SealError`] where keys are not at hand.
-    pub fn cipher(&self, state: &impl State, tenant: Option<&Tenant>) -> Result<Arc<Cipher>, SealError> {
+    /// [`EncryptionError`] where keys are not at hand.
+    pub fn cipher(&self, state: &impl State, tenant: Option<&Tenant>) -> Result<Arc<Cipher>, EncryptionError> {
         let table = state.key_table();
         if table.sealing.is_none() {
             return Ok(Arc::clone(&self.null));
         }
         let tenant = tenant.cloned();
         // Never the null cipher instead: what is sealed was so from the first command on.
-        let keys = table.data.get(&tenant).ok_or(SealError::Absent("data"))?;
+        let keys = table.data.get(&tenant).ok_or(EncryptionError::Absent("data"))?;
         if let Some((known, _)) = self.ciphers.lock().get(&tenant).filter(|(_, wrapped)| wrapped == keys) {
             return Ok(Arc::clone(known));
         }
@@ -250,8 +255,13 @@ impl Keychain {
     /// The index key of a tenant; none where it stands in the state as it is.
     ///
     /// # Errors
-    /// [`SealError`] where keys are not at hand.
-    pub fn index_key(&self, state: &impl State, tenant: &Tenant, wrapped: &Wrapped) -> Result<Option<Key>, SealError> {
+    /// [`EncryptionError`] where keys are not at hand.
+    pub fn index_key(
+        &self,
+        state: &impl State,
+        tenant: &Tenant,
+        wrapped: &Wrapped,
+    ) -> Result<Option<Key>, EncryptionError> {
         if wrapped.wrapping_id == 0 {
             return Ok(None);
         }
@@ -262,8 +272,8 @@ impl Keychain {
     /// The secret behind downstream keys; none where it stands in the state as it is.
     ///
     /// # Errors
-    /// [`SealError`] where keys are not at hand.
-    pub fn downstream(&self, state: &impl State, wrapped: &Wrapped) -> Result<Option<Arc<Key>>, SealError> {
+    /// [`EncryptionError`] where keys are not at hand.
+    pub fn downstream(&self, state: &impl State, wrapped: &Wrapped) -> Result<Option<Arc<Key>>, EncryptionError> {
         if wrapped.wrapping_id == 0 {
             return Ok(None);
         }
@@ -276,15 +286,15 @@ impl Keychain {
         Ok(Some(secret))
     }
 
-    fn root<'a>(&self, state: &impl State, tenant: Option<&'a Tenant>) -> Result<(Holder<'a>, Key), SealError> {
+    fn root<'a>(&self, state: &impl State, tenant: Option<&'a Tenant>) -> Result<(Holder<'a>, Key), EncryptionError> {
         let table = state.key_table();
-        let sealing = table.sealing.as_ref().ok_or(SealError::Absent("key-encryption"))?;
+        let sealing = table.sealing.as_ref().ok_or(EncryptionError::Absent("key-encryption"))?;
         self.unlock(state.globals(), sealing)?;
         let lineage_id = state.globals().formed.as_ref().map(|formed| formed.lineage_id).unwrap_or_default();
         let entry = table.ring.get(&tenant.cloned()).and_then(|entry| entry.root.as_ref());
-        let wrapped = entry.ok_or(SealError::Absent("root"))?;
+        let wrapped = entry.ok_or(EncryptionError::Absent("root"))?;
         let keys = self.outer.load();
-        let outer = keys.key(wrapped.wrapping_id).ok_or(SealError::OuterMissing { id: wrapped.wrapping_id })?;
+        let outer = keys.key(wrapped.wrapping_id).ok_or(EncryptionError::OuterMissing { id: wrapped.wrapping_id })?;
         let holder = Holder { lineage_id, tenant };
         Ok((holder, holder.unwrap(Kind::Root, wrapped, outer)?))
     }
@@ -304,14 +314,14 @@ impl Keychain {
     /// Root keys that another key than the current one wraps, at most so many, wrapped by the current one.
     ///
     /// # Errors
-    /// [`SealError`] where keys are not at hand.
-    pub fn rewrapped(&self, state: &impl State, max: usize) -> Result<Vec<Rewrapped>, SealError> {
+    /// [`EncryptionError`] where keys are not at hand.
+    pub fn rewrapped(&self, state: &impl State, max: usize) -> Result<Vec<Rewrapped>, EncryptionError> {
         let table = state.key_table();
         let Some(sealing) = table.sealing.clone() else { return Ok(Vec::new()) };
         let is_older = |entry: &RingEntry| entry.root.as_ref().is_some_and(|root| root.wrapping_id != sealing.current);
         let older = table.ring.iter().filter(|(_, entry)| is_older(entry)).take(max);
         let keys = self.outer.load();
-        let outer = keys.key(sealing.current).ok_or(SealError::OuterMissing { id: sealing.current })?;
+        let outer = keys.key(sealing.current).ok_or(EncryptionError::OuterMissing { id: sealing.current })?;
         let mut rewrapped = Vec::new();
         for (of, _) in older {
             let (holder, root) = self.root(state, of.as_ref())?;
@@ -324,23 +334,23 @@ impl Keychain {
     /// A new data key of a tenant (the cluster's own: none), under its root key.
     ///
     /// # Errors
-    /// [`SealError`] where keys are not at hand.
-    pub fn next_data_key(&self, state: &impl State, of: Option<&Tenant>) -> Result<DataKey, SealError> {
-        let known = state.key_table().data.get(&of.cloned()).ok_or(SealError::Absent("data"))?;
+    /// [`EncryptionError`] where keys are not at hand.
+    pub fn next_data_key(&self, state: &impl State, of: Option<&Tenant>) -> Result<DataKey, EncryptionError> {
+        let known = state.key_table().data.get(&of.cloned()).ok_or(EncryptionError::Absent("data"))?;
         let id = known.keys.iter().map(|key| key.id).max().unwrap_or(0) + 1;
         let (holder, root) = self.root(state, of)?;
-        Ok(DataKey { id, key: holder.wrap(Kind::Data(id), &Key::draw(), &root, 1) })
+        Ok(DataKey { id, key: holder.wrap(Kind::Data(id), &Key::generate(), &root, 1) })
     }
 
     /// The first use of a tenant: fresh keys, wrapped where the cluster is sealed.
     ///
     /// # Errors
-    /// [`SealError`] where keys are not at hand.
-    pub fn opening(&self, state: &impl State, tenant: &Tenant) -> Result<Logged, SealError> {
+    /// [`EncryptionError`] where keys are not at hand.
+    pub fn opening(&self, state: &impl State, tenant: &Tenant) -> Result<Logged, EncryptionError> {
         // One that was opened before the cluster was sealed keeps its index key: names are hashed under it.
         let index = match state.tenant(tenant).filter(|opened| opened.index_key.wrapping_id == 0) {
-            Some(opened) => Key::of(&opened.index_key.bytes.0).ok_or(SealError::NotAuthentic)?,
-            None => Key::draw(),
+            Some(opened) => Key::of(&opened.index_key.bytes.0).ok_or(EncryptionError::NotAuthentic)?,
+            None => Key::generate(),
         };
         let Some(sealing) = state.key_table().sealing.clone() else {
             let index_key =
@@ -363,14 +373,19 @@ impl Keychain {
     /// What seals a cluster that was formed without keys, under this key. The secret behind downstream keys stays what it is.
     ///
     /// # Errors
-    /// [`SealError`] where keys are not at hand, or can't be written down.
-    pub fn enabling(&self, state: &impl State, outer: OuterKey, actor: &str) -> Result<SealingEnabled, SealError> {
-        let formed = state.globals().formed.as_ref().ok_or(SealError::Absent("downstream"))?;
+    /// [`EncryptionError`] where keys are not at hand, or can't be written down.
+    pub fn enabling(
+        &self,
+        state: &impl State,
+        outer: OuterKey,
+        actor: &str,
+    ) -> Result<SealingEnabled, EncryptionError> {
+        let formed = state.globals().formed.as_ref().ok_or(EncryptionError::Absent("downstream"))?;
         let lineage_id = formed.lineage_id;
-        self.judged(&Noted { lineage_id, current: outer.id, keys: vec![outer] })?;
+        self.judged(&RequiredKeys { lineage_id, current: outer.id, keys: vec![outer] })?;
         let holder = Holder { lineage_id, tenant: None };
         let fresh = self.fresh(holder, outer.id)?;
-        let secret = Key::of(&formed.downstream_secret.bytes.0).ok_or(SealError::NotAuthentic)?;
+        let secret = Key::of(&formed.downstream_secret.bytes.0).ok_or(EncryptionError::NotAuthentic)?;
         let detail = format!("{{\"key\":{}}}", outer.id);
         let seal = |field, text: &str| fresh.cipher.seal(field, Subject::Audit, text.as_bytes().to_vec());
         Ok(SealingEnabled {
@@ -383,10 +398,10 @@ impl Keychain {
         })
     }
 
-    fn fresh(&self, holder: Holder<'_>, outer_id: u32) -> Result<Fresh, SealError> {
+    fn fresh(&self, holder: Holder<'_>, outer_id: u32) -> Result<Fresh, EncryptionError> {
         let keys = self.outer.load();
-        let outer = keys.key(outer_id).ok_or(SealError::OuterMissing { id: outer_id })?;
-        let (root_key, data) = (Key::draw(), Key::draw());
+        let outer = keys.key(outer_id).ok_or(EncryptionError::OuterMissing { id: outer_id })?;
+        let (root_key, data) = (Key::generate(), Key::generate());
         let root = holder.wrap(Kind::Root, &root_key, outer, outer_id);
         let data_key = holder.wrap(Kind::Data(1), &data, &root_key, 1);
         let unreadable = Arc::clone(&self.unreadable);
@@ -398,17 +413,17 @@ impl Keychain {
     /// under the secret that is drawn here.
     ///
     /// # Errors
-    /// [`SealError`] where keys can't be written down.
+    /// [`EncryptionError`] where keys can't be written down.
     pub fn founding(
         &self,
         (lineage_id, cluster_id): (LineageId, ClusterId),
         init: Init,
         secret: &Key,
-    ) -> Result<Logged, SealError> {
+    ) -> Result<Logged, EncryptionError> {
         let init = Init { lineage_id, cluster_id, ..init };
         let outer = self.outer.load().highest().map(|(id, key)| OuterKey { id, check: key.check() });
         let Some(outer) = outer else { return Ok(Command::Init(&init).into()) };
-        self.judged(&Noted { lineage_id, current: outer.id, keys: vec![outer] })?;
+        self.judged(&RequiredKeys { lineage_id, current: outer.id, keys: vec![outer] })?;
         let holder = Holder { lineage_id, tenant: None };
         let fresh = self.fresh(holder, outer.id)?;
         let downstream_secret = holder.wrap(Kind::Downstream, secret, &fresh.root_key, 1);

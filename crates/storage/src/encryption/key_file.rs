@@ -219,7 +219,7 @@ pub fn generate(path: &Path, id: Option<u32>) -> Result<u32, KeyFileError> {
     if known.key(id).is_some() || id == 0 {
         return Err(KeyFileError::Taken { path: path.to_owned(), id });
     }
-    let key = Zeroizing::new(STANDARD.encode(Key::draw().reveal()));
+    let key = Zeroizing::new(STANDARD.encode(Key::generate().reveal()));
     let mut extended = text;
     if !extended.is_empty() && !extended.ends_with(b"\n") {
         extended.push(b'\n');

@@ -7,9 +7,9 @@
 //! - [`key`] is key material: shown nowhere, wiped when dropped.
 //! - [`cipher`] seals and opens fields, wraps and unwraps keys.
 //! - [`bundle`] encrypts three fields of a claim as one.
-//! - [`key_file`] reads key-encryption keys; [`noted`] remembers in the data directory which ones a cluster wants.
+//! - [`key_file`] reads key-encryption keys; [`required_keys`] remembers in the data directory which ones a cluster wants.
 //! - [`keychain`] finds the keys of a tenant in the replicated state, opened, for the rest of the node.
-//! - [`resealing`] seals fields anew, where another data key has taken the place of theirs.
+//! - [`reencryption`] seals fields anew, where another data key has taken the place of theirs.
 //!
 //! Without keys there is the null cipher, key id 0, under which the bytes are the plaintext itself.
 //!
@@ -25,8 +25,8 @@ pub mod cipher;
 pub mod key;
 pub mod key_file;
 pub mod keychain;
-pub mod noted;
-pub mod resealing;
+pub mod reencryption;
+pub mod required_keys;
 #[cfg(test)]
 mod tests;
 
@@ -83,10 +83,10 @@ impl Field {
     }
 }
 
-impl From<SealError> for Refusal {
-    fn from(error: SealError) -> Self {
+impl From<EncryptionError> for Refusal {
+    fn from(error: EncryptionError) -> Self {
         match error {
-            SealError::KeyMissing { .. } | SealError::NotAuthentic => {
+            EncryptionError::KeyMissing { .. } | EncryptionError::NotAuthentic => {
                 Refusal::new(Code::Internal, "this node could not decrypt a stored field; see its log")
             }
             error => {
@@ -99,7 +99,7 @@ impl From<SealError> for Refusal {
 
 /// Why a field or a key does not open.
 #[derive(Debug, thiserror::Error)]
-pub enum SealError {
+pub enum EncryptionError {
     /// It is sealed under a key that this node does not have.
     #[error("it is encrypted with data key {key_id}, which is unavailable")]
     KeyMissing {
@@ -126,5 +126,5 @@ pub enum SealError {
     Absent(&'static str),
     /// Which keys the cluster wants can't be kept in the data directory.
     #[error("could not record which encryption keys the cluster needs")]
-    Note(#[from] noted::NotedError),
+    Note(#[from] required_keys::RequiredKeysError),
 }

@@ -12,7 +12,7 @@ pub struct Key(Zeroizing<[u8; 32]>);
 
 impl Key {
     /// A new one.
-    pub fn draw() -> Self {
+    pub fn generate() -> Self {
         let mut bytes = Zeroizing::new([0; 32]);
         entropy::fill(&mut *bytes);
         Self(bytes)

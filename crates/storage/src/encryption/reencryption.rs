@@ -10,14 +10,14 @@ use semel_records::{
     rules::{State, admin::reseal},
 };
 
-use super::{Cipher, Field, SealError, Subject, bundle};
+use super::{Cipher, EncryptionError, Field, Subject, bundle};
 
 /// Opens a field and seals it by the key of now.
 fn renewed(
     cipher: &Cipher,
     (field, subject, fence): (Field, Subject, Option<Fence>),
     old: &Sealed,
-) -> Result<Sealed, SealError> {
+) -> Result<Sealed, EncryptionError> {
     match fence {
         Some(fence) => Ok(cipher.seal_fenced(field, subject, fence, cipher.open_fenced(field, subject, fence, old)?)),
         None => Ok(cipher.seal(field, subject, cipher.open(field, subject, old)?)),
@@ -48,7 +48,7 @@ fn sealed_as(place: &Place, head: &Head, row: impl Fn(u8) -> Option<std::sync::A
 }
 
 /// Replaces the identity, the fingerprints and the claimer by one bundle, if any of them is under an older key.
-fn bundled(cipher: &Cipher, record: &RecordRef, head: &Head) -> Result<Vec<Replacement>, SealError> {
+fn bundled(cipher: &Cipher, record: &RecordRef, head: &Head) -> Result<Vec<Replacement>, EncryptionError> {
     let Some(grant) = head.grant() else { return Ok(Vec::new()) };
     let (fingerprints, actor) = (&grant.fingerprints.sealed, &grant.actor);
     if [&head.id, fingerprints, actor].iter().all(|old| old.key_id == cipher.current()) {
@@ -70,13 +70,13 @@ fn bundled(cipher: &Cipher, record: &RecordRef, head: &Head) -> Result<Vec<Repla
 /// The fields of a record that were not sealed by the key of now, sealed by it; none where there are none.
 ///
 /// # Errors
-/// [`SealError`]: one doesn't open.
+/// [`EncryptionError`]: one doesn't open.
 pub fn record(
     state: &impl State,
     cipher: &Cipher,
     record: &RecordRef,
     head: &Head,
-) -> Result<Option<ResealedRecord>, SealError> {
+) -> Result<Option<ResealedRecord>, EncryptionError> {
     let current = cipher.current();
     let mut fields = if Feature::Bundles.is_on(state.globals()) { bundled(cipher, record, head)? } else { Vec::new() };
     for (place, old) in reseal::fields(state, record, head) {
@@ -93,8 +93,8 @@ pub fn record(
 /// The scope of a token, where it was not sealed by the key of now.
 ///
 /// # Errors
-/// [`SealError`]: it doesn't open.
-pub fn token(cipher: &Cipher, token: &Token) -> Result<Option<ResealedToken>, SealError> {
+/// [`EncryptionError`]: it doesn't open.
+pub fn token(cipher: &Cipher, token: &Token) -> Result<Option<ResealedToken>, EncryptionError> {
     if token.scope.key_id == cipher.current() {
         return Ok(None);
     }

@@ -19,7 +19,7 @@ const VERSION: u32 = 1;
 
 /// Which keys a cluster wants, as a node has written it down.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Noted {
+pub struct RequiredKeys {
     /// The cluster's lineage.
     pub lineage_id: LineageId,
     /// The key that wraps root keys.
@@ -29,11 +29,11 @@ pub struct Noted {
 }
 
 /// The required keys, and the other keys of the node's key file, to which the cluster may rotate at any time.
-pub(super) type WithSpare = (Noted, Vec<OuterKey>);
+pub(super) type WithSpare = (RequiredKeys, Vec<OuterKey>);
 
 /// Why a node can't go on with the keys it has.
 #[derive(Debug, thiserror::Error)]
-pub enum NotedError {
+pub enum RequiredKeysError {
     /// A key is not there.
     #[error("encryption key {id} is missing (found: {found}); nothing was changed")]
     Missing {
@@ -63,7 +63,7 @@ fn number(value: u32) -> Json {
     Json::Number(Number::parse(&value.to_string()).expect("an integer is a JSON number"))
 }
 
-impl Noted {
+impl RequiredKeys {
     /// What the state of a cluster says.
     pub fn of(lineage_id: LineageId, sealing: &Sealing) -> Self {
         Self { lineage_id, current: sealing.current, keys: sealing.keys.clone() }
@@ -90,32 +90,33 @@ impl Noted {
     /// What this text says.
     ///
     /// # Errors
-    /// [`NotedError::Damaged`] or [`NotedError::Version`].
-    pub fn decode(text: &[u8]) -> Result<Self, NotedError> {
+    /// [`RequiredKeysError::Damaged`] or [`RequiredKeysError::Version`].
+    pub fn decode(text: &[u8]) -> Result<Self, RequiredKeysError> {
         Self::decode_with_spare(text).map(|(noted, _)| noted)
     }
 
-    fn decode_with_spare(text: &[u8]) -> Result<WithSpare, NotedError> {
-        let damaged = |_| NotedError::Damaged;
-        let mut fields = Fields::new(Json::parse(text).map_err(|_| NotedError::Damaged)?).map_err(damaged)?;
+    fn decode_with_spare(text: &[u8]) -> Result<WithSpare, RequiredKeysError> {
+        let damaged = |_| RequiredKeysError::Damaged;
+        let mut fields = Fields::new(Json::parse(text).map_err(|_| RequiredKeysError::Damaged)?).map_err(damaged)?;
         let version = fields.u32("version").map_err(damaged)?;
         if version != VERSION {
-            return Err(NotedError::Version(version));
+            return Err(RequiredKeysError::Version(version));
         }
-        let lineage_id = LineageId::parse(&fields.string("lineage_id").map_err(damaged)?).ok_or(NotedError::Damaged)?;
+        let lineage_id =
+            LineageId::parse(&fields.string("lineage_id").map_err(damaged)?).ok_or(RequiredKeysError::Damaged)?;
         let current = fields.u32("current").map_err(damaged)?;
         let mut list = |name| {
             let mut keys = Vec::new();
             for mut key in fields.opt_objects(name).map_err(damaged)?.unwrap_or_default() {
                 let id = key.u32("id").map_err(damaged)?;
-                let check = parse_check(&key.string("check").map_err(damaged)?).ok_or(NotedError::Damaged)?;
+                let check = parse_check(&key.string("check").map_err(damaged)?).ok_or(RequiredKeysError::Damaged)?;
                 keys.push(OuterKey { id, check });
             }
-            Ok::<_, NotedError>(keys)
+            Ok::<_, RequiredKeysError>(keys)
         };
         let (keys, spare) = (list("keys")?, list("spare")?);
         if !keys.iter().any(|key| key.id == current) {
-            return Err(NotedError::Damaged);
+            return Err(RequiredKeysError::Damaged);
         }
         Ok((Self { lineage_id, current, keys }, spare))
     }
@@ -123,19 +124,19 @@ impl Noted {
     /// What a node has written down; none where there is nothing. Changes nothing.
     ///
     /// # Errors
-    /// [`NotedError`].
-    pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, NotedError> {
+    /// [`RequiredKeysError`].
+    pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, RequiredKeysError> {
         Ok(Self::read_with_spare(disk, dir)?.map(|(noted, _)| noted))
     }
 
-    pub(super) fn read_with_spare(disk: &dyn Disk, dir: &Path) -> Result<Option<WithSpare>, NotedError> {
+    pub(super) fn read_with_spare(disk: &dyn Disk, dir: &Path) -> Result<Option<WithSpare>, RequiredKeysError> {
         let file: Arc<dyn crate::disk::File> = match disk.open(&dir.join(NAME), Mode::Read) {
             Err(error) if error.is_not_found() => return Ok(None),
             file => file?,
         };
         let length = usize::try_from(file.len()?).unwrap_or(usize::MAX);
         if length > limits::SEAL_NOTE_BYTES_MAX {
-            return Err(NotedError::Damaged);
+            return Err(RequiredKeysError::Damaged);
         }
         let mut text = vec![0; length];
         file.read_exact_at(&mut text, 0)?;
@@ -166,16 +167,16 @@ impl Noted {
     /// Whether all keys are there, and are the ones.
     ///
     /// # Errors
-    /// [`NotedError::Missing`] or [`NotedError::Differs`], for the first that is not.
-    pub fn judge(&self, keys: &KeyFile) -> Result<(), NotedError> {
+    /// [`RequiredKeysError::Missing`] or [`RequiredKeysError::Differs`], for the first that is not.
+    pub fn check(&self, keys: &KeyFile) -> Result<(), RequiredKeysError> {
         for OuterKey { id, check } in &self.keys {
             match keys.key(*id) {
                 None => {
                     let found: Vec<String> = keys.ids().map(|id| id.to_string()).collect();
                     let found = if found.is_empty() { "none".to_owned() } else { found.join(", ") };
-                    return Err(NotedError::Missing { id: *id, found });
+                    return Err(RequiredKeysError::Missing { id: *id, found });
                 }
-                Some(key) if key.check() != *check => return Err(NotedError::Differs { id: *id }),
+                Some(key) if key.check() != *check => return Err(RequiredKeysError::Differs { id: *id }),
                 Some(_) => {}
             }
         }
