@@ -18,11 +18,11 @@ use super::{
     frame::PeerMark,
     map::Map,
     queue::{Shared, Work},
-    recovery::{self, Candidate, Mending, Newest, Replay},
-    reserve::{Reserve, Spare},
+    recovery::{self, Candidate, Newest, RecoveryMode, Replay},
     scrub::Scrub,
     segment::Identity,
-    writer::{Repeated, Writer, begin_segment},
+    segment_pool::{SegmentPool, Spare},
+    writer::{CarriedOver, Writer, begin_segment},
 };
 use crate::disk::{Call, Disk, DiskError, Mode};
 
@@ -66,10 +66,10 @@ impl Preparer {
         if self.shared.failed().is_some() {
             return;
         }
-        let was_lacking = self.shared.reserve.is_lacking();
-        match self.shared.reserve.fill() {
+        let was_lacking = self.shared.pool.is_out_of_space();
+        match self.shared.pool.fill() {
             Err(error) => self.shared.fail(error.into()),
-            Ok(()) if was_lacking && !self.shared.reserve.is_lacking() => {
+            Ok(()) if was_lacking && !self.shared.pool.is_out_of_space() => {
                 tracing::info!("disk space is available again; log writes resume");
                 self.shared.has_room_again();
             }
@@ -79,23 +79,23 @@ impl Preparer {
 
     /// Waits for something to do without a thread.
     pub async fn due(&self) {
-        let reserve = &self.shared.reserve;
-        let due = reserve.wake_task.notified();
-        if !reserve.is_lacking() {
+        let pool = &self.shared.pool;
+        let due = pool.wake_task.notified();
+        if !pool.is_out_of_space() {
             due.await;
         } else if tokio::time::timeout(WAL_ROOM_AGAIN, due).await.is_err() {
-            reserve.look_again();
+            pool.retry();
         }
     }
 
     fn run(&self) {
-        while self.shared.reserve.wait() {
+        while self.shared.pool.wait() {
             self.step();
         }
     }
 
     async fn run_as_task(self) {
-        while let Some(is_due) = self.shared.reserve.take_due() {
+        while let Some(is_due) = self.shared.pool.take_due() {
             match is_due {
                 true => self.step(),
                 false => self.due().await,
@@ -129,14 +129,13 @@ impl Wal {
             return Err(WalError::AlreadyCreated(dir.to_owned()));
         }
         recovery::remove_all(&*disk, dir, &survey.unused)?;
-        let reserve = Reserve::new(disk, dir, options, 1, None);
-        let repeated = Repeated::default();
-        let segment =
-            Arc::new(begin_segment(reserve.take_now(options.first_segment_bytes)?, identity, 0, 0, &repeated)?);
+        let pool = SegmentPool::new(disk, dir, options, 1, None);
+        let repeated = CarriedOver::default();
+        let segment = Arc::new(begin_segment(pool.take_now(options.first_segment_bytes)?, identity, 0, 0, &repeated)?);
         let end = super::segment::HEADER_BYTES as u64;
         let mut map = Map::default();
         map.begin(segment.clone(), end);
-        let shared = Arc::new(Shared::new(map, reserve, Default::default()));
+        let shared = Arc::new(Shared::new(map, pool, Default::default()));
         let mut writer = Writer::new(shared.clone(), identity, segment, end, repeated, true);
         writer.measure(options.measured.clone());
         // Sealed at once: from now on a header that is lost counts as damage, not as a log that was never created.
@@ -179,7 +178,7 @@ impl Wal {
         }
         // Names that a crash has left in the cache alone.
         disk.sync_dir(dir)?;
-        let (mut replay, mut newest) = recovery::replay(&*disk, dir, survey.used, Mending::Mend)?;
+        let (mut replay, mut newest) = recovery::replay(&*disk, dir, survey.used, RecoveryMode::Repair)?;
         if newest.sealed {
             newest.torn = recovery::torn_beginning(&*disk, dir, &survey.unused)?;
         }
@@ -187,16 +186,16 @@ impl Wal {
         let recovered = recovered(&replay, &newest, identity);
         let sequence = newest.segment.header.sequence + 1;
         let spare = keep_spare(&*disk, dir, survey.unused, sequence, options.segment_bytes)?;
-        let reserve = Reserve::new(disk, dir, options, sequence, spare);
-        reserve.retire(replay.map.retire());
+        let pool = SegmentPool::new(disk, dir, options, sequence, spare);
+        pool.retire(replay.map.retire());
         let marked = replay.repeated.marks.keys().copied().collect();
-        let shared = Arc::new(Shared::new(replay.map, reserve, marked));
+        let shared = Arc::new(Shared::new(replay.map, pool, marked));
         let Newest { segment, end, sealed, ends_in_seal, .. } = newest;
         let mut writer = Writer::new(shared.clone(), identity, segment, end, replay.repeated, !ends_in_seal && !sealed);
         writer.measure(options.measured.clone());
         if sealed {
             // The process ended between the footer and the next header.
-            let spare = shared.reserve.take_now(0)?;
+            let spare = shared.pool.take_now(0)?;
             writer.begin(spare)?;
         }
         Ok((Parts::new(shared, dir, writer), recovered))
@@ -289,7 +288,7 @@ impl Wal {
     /// # Errors
     /// Whatever the disk says: the log stops then.
     pub fn erase_freed(&self) -> Result<(), WalError> {
-        self.owner.shared.reserve.erase().map_err(|error| {
+        self.owner.shared.pool.erase().map_err(|error| {
             self.owner.shared.fail(error.into());
             self.owner.shared.failed().unwrap_or(WalError::Closed)
         })
@@ -301,7 +300,7 @@ impl Wal {
     /// # Errors
     /// A disk error, which stops the log.
     pub fn exclude_from_recycling(&self) -> Result<(), WalError> {
-        self.owner.shared.reserve.exclude_from_recycling().map_err(|error| {
+        self.owner.shared.pool.exclude_from_recycling().map_err(|error| {
             self.owner.shared.fail(error.into());
             self.owner.shared.failed().unwrap_or(WalError::Closed)
         })
@@ -314,7 +313,7 @@ impl Wal {
 
     /// From now on segments that are no longer needed are used again as they are.
     pub fn reuse_freed(&self) {
-        self.owner.shared.reserve.reuse();
+        self.owner.shared.pool.reuse();
     }
 
     /// The durable entries of `range`, from its start up to its end, the end of the log, or `bytes_max` of payload,
@@ -452,12 +451,12 @@ fn keep_spare(
     segment_bytes: u64,
 ) -> Result<Option<Spare>, WalError> {
     let fits = |candidate: &Candidate| {
-        candidate.sequence == sequence && candidate.bytes == segment_bytes && candidate.earlier_life().is_some()
+        candidate.sequence == sequence && candidate.bytes == segment_bytes && candidate.recycled_from().is_some()
     };
     let kept = unused.iter().position(fits).map(|at| unused.remove(at));
     recovery::remove_all(disk, dir, &unused)?;
     Ok(kept.map(|candidate| Spare {
-        recycled_from: candidate.earlier_life().unwrap_or_default(),
+        recycled_from: candidate.recycled_from().unwrap_or_default(),
         file: candidate.file,
         sequence,
         bytes: segment_bytes,

@@ -7,7 +7,7 @@ use super::{
     frame::{Frame, Kind, PeerMark, frame_bytes},
     recovery::{Candidate, candidates, read_footer},
     segment::{HEADER_BYTES, Header, Segment, file_name},
-    tape::Tape,
+    segment_reader::SegmentReader,
 };
 use crate::disk::{Disk, Mode};
 
@@ -56,17 +56,17 @@ fn inspect_segment(
     let segment = Segment { file: candidate.file, header };
     let whole = candidate.bytes >= header.bytes;
     let footer = if whole { read_footer(&segment)? } else { None };
-    let mut tape = Tape::new(&*segment.file, candidate.bytes.min(header.bytes));
+    let mut reader = SegmentReader::new(&*segment.file, candidate.bytes.min(header.bytes));
     let mut at = HEADER_BYTES as u64;
     let end = footer.as_ref().map(|footer| footer.end);
     while Some(at) != end {
-        match tape.frame(at, header.salt)? {
+        match reader.frame(at, header.salt)? {
             Ok(frame) => {
                 line(describe_frame(at, &frame, payload));
                 at += frame_bytes(frame.payload.len());
             }
             Err(no) => {
-                let behind = tape.behind(at, header.salt)?;
+                let behind = reader.scan_tail(at, header.salt)?;
                 let what = match (behind.durable_upto > at || end.is_some(), behind.salted) {
                     (true, _) => "DAMAGED: synced frames follow or the segment is sealed",
                     (false, true) => "torn tail: no later frame shows that it was synced",

@@ -16,8 +16,8 @@
 //! - W6 The newest vote, purge and peer marks are repeated at the head of each segment, so that older ones can go.
 //! - W7 A frame of an earlier life of a recycled file never counts: its salt differs.
 //!
-//! Reading order: `frame` and `segment` (bytes), `map` (where entries lie), `queue` and `writer` (appending), `reserve`
-//! (segments ahead of use), `tape` and `recovery` (opening), `read`, `scrub`, `inspect`; of a stopped node's log `verify`
+//! Reading order: `frame` and `segment` (bytes), `map` (where entries lie), `queue` and `writer` (appending), `segment_pool`
+//! (segments ahead of use), `segment_reader` and `recovery` (opening), `read`, `scrub`, `inspect`; of a stopped node's log `verify`
 //! and `view`, which leave it as it lies.
 
 pub mod cut;
@@ -29,10 +29,10 @@ mod map;
 mod queue;
 mod read;
 mod recovery;
-mod reserve;
 mod scrub;
 mod segment;
-mod tape;
+mod segment_pool;
+mod segment_reader;
 #[cfg(test)]
 mod tests;
 mod verify;

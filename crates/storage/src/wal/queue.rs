@@ -21,7 +21,7 @@ use super::{
     error::WalError,
     frame::{PeerMark, frame_bytes},
     map::{Bounds, Map},
-    reserve::Reserve,
+    segment_pool::SegmentPool,
 };
 
 /// Told when the call's frames are durable, or why they never will be.
@@ -67,11 +67,11 @@ pub(super) struct Shared {
     pub(super) left: AtomicU64,
     /// Synced entries alone.
     pub(super) map: RwLock<Map>,
-    pub(super) reserve: Reserve,
+    pub(super) pool: SegmentPool,
 }
 
 impl Shared {
-    pub(super) fn new(map: Map, reserve: Reserve, marked: BTreeSet<NodeId>) -> Self {
+    pub(super) fn new(map: Map, pool: SegmentPool, marked: BTreeSet<NodeId>) -> Self {
         let queue =
             Queue { requests: VecDeque::new(), bytes: 0, bounds: map.bounds, marked, closed: false, failed: None };
         Self {
@@ -82,7 +82,7 @@ impl Shared {
             has_requests: AtomicBool::new(false),
             left: AtomicU64::new(u64::MAX),
             map: RwLock::new(map),
-            reserve,
+            pool,
         }
     }
 
@@ -156,8 +156,8 @@ impl Shared {
 
     /// What fits while there is no room for the next segment, a part kept back.
     pub(super) fn last_room(&self) -> Option<u64> {
-        self.reserve.is_lacking().then(|| {
-            let kept = self.reserve.segment_bytes() / WAL_ROOM_KEPT;
+        self.pool.is_out_of_space().then(|| {
+            let kept = self.pool.segment_bytes() / WAL_ROOM_KEPT;
             let waiting = self.queue.lock().bytes;
             self.left.load(Ordering::Acquire).saturating_sub(kept + waiting)
         })
@@ -170,7 +170,7 @@ impl Shared {
 
     /// Looks out for a call for a moment: whether one came. Where it does, that costs less than to fall asleep and be woken, which
     /// takes as long as a good part of a sync; and each look leaves the processor to whoever has more to do.
-    pub(super) fn look_out(&self) -> bool {
+    pub(super) fn spin_for_work(&self) -> bool {
         for _ in 0..WAL_LOOKS_BEFORE_SLEEP {
             if self.has_requests.load(Ordering::Acquire) {
                 return true;
@@ -218,7 +218,7 @@ impl Shared {
         self.arrived.notify_all();
         self.arrived_task.notify_one();
         self.room.notify_waiters();
-        self.reserve.close();
+        self.pool.close();
         for request in waiting {
             (request.done)(Err(error.clone()));
         }
@@ -230,7 +230,7 @@ impl Shared {
         self.arrived.notify_all();
         self.arrived_task.notify_one();
         self.room.notify_waiters();
-        self.reserve.close();
+        self.pool.close();
     }
 
     /// Why the log takes no calls, where it doesn't.

@@ -11,7 +11,7 @@ use super::{
     error::{Damage, Flaw, WalError},
     frame::{Kind, frame_bytes},
     map::{Map, Run},
-    tape::Tape,
+    segment_reader::SegmentReader,
 };
 
 /// The map is locked only while a place is looked up: the run holds its segment, which is not used again meanwhile.
@@ -45,12 +45,12 @@ fn read_run(
     entries: &mut Vec<WalEntry>,
 ) -> Result<u64, WalError> {
     let chunk = bytes_left.saturating_add(WAL_POINT_BYTES as usize);
-    let mut tape = Tape::with_chunk(&*run.segment.file, run.end, chunk);
+    let mut reader = SegmentReader::with_chunk(&*run.segment.file, run.end, chunk);
     let mut offset = run.offset;
     let mut index = range.start;
     let damage = |offset, what| WalError::damaged(Damage { file: run.segment.file.path().to_owned(), offset, what });
     while index < range.end {
-        let frame = tape.frame(offset, run.segment.header.salt)?.map_err(|no| damage(offset, Flaw::Frame(no)))?;
+        let frame = reader.frame(offset, run.segment.header.salt)?.map_err(|no| damage(offset, Flaw::Frame(no)))?;
         if frame.kind == Kind::Entry && frame.index > index {
             return Err(damage(offset, Flaw::Order));
         }

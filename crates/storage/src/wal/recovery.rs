@@ -20,8 +20,8 @@ use super::{
     frame::{Frame, HEAD_BYTES, Kind, NoFrame, PeerMark, frame_bytes},
     map::Map,
     segment::{FOOTER_TAIL_BYTES, Footer, HEADER_BYTES, Header, HeaderRead, Identity, Segment, sequence_of},
-    tape::{Behind, Tape},
-    writer::Repeated,
+    segment_reader::{SegmentReader, TailScan},
+    writer::CarriedOver,
 };
 use crate::disk::{Disk, DiskError, File, Mode};
 
@@ -72,15 +72,15 @@ impl Candidate {
     /// Whether frames prove that the header and what is repeated behind it were written and synced. Before that,
     /// nothing in the segment was acknowledged, and the vote may be missing in it: the one before counts.
     fn was_begun(&mut self, identity: &Identity) -> Result<bool, DiskError> {
-        let mut tape = Tape::new(&*self.file, self.bytes);
-        let behind = tape.behind(HEADER_BYTES as u64, identity.salt(self.sequence))?;
+        let mut reader = SegmentReader::new(&*self.file, self.bytes);
+        let behind = reader.scan_tail(HEADER_BYTES as u64, identity.salt(self.sequence))?;
         self.salted = behind.salted;
         Ok(behind.durable_upto >= HEADER_BYTES as u64)
     }
 
     /// The sequence of its earlier life, where it can serve as the next segment without its zeros: nothing in it may
     /// bear the salt that it's going to get.
-    pub(super) fn earlier_life(&self) -> Option<u64> {
+    pub(super) fn recycled_from(&self) -> Option<u64> {
         match &self.header {
             HeaderRead::Sound(header) if header.sequence < self.sequence && !self.salted => Some(header.sequence),
             _ => None,
@@ -182,7 +182,7 @@ pub(super) fn survey(disk: &dyn Disk, dir: &Path, expected: &Identity, mode: Mod
 #[derive(Default)]
 pub(super) struct Replay {
     pub(super) map: Map,
-    pub(super) repeated: Repeated,
+    pub(super) repeated: CarriedOver,
 }
 
 impl Replay {
@@ -223,12 +223,12 @@ pub(super) fn torn_beginning(disk: &dyn Disk, dir: &Path, unused: &[Candidate]) 
         return Ok(None);
     };
     let segment = Segment { file: candidate.file.clone(), header };
-    let mut tape = Tape::new(&*segment.file, header.bytes);
+    let mut reader = SegmentReader::new(&*segment.file, header.bytes);
     let mut at = HEADER_BYTES as u64;
-    while let Ok(frame) = tape.frame(at, header.salt)? {
+    while let Ok(frame) = reader.frame(at, header.salt)? {
         at += frame_bytes(frame.payload.len());
     }
-    let behind = tape.behind(at, header.salt)?;
+    let behind = reader.scan_tail(at, header.salt)?;
     cut_torn_tail(disk, dir, &segment, at, &behind)
 }
 
@@ -259,11 +259,11 @@ pub(super) struct Newest {
 
 /// Whether what recovery reads is mended, to be appended to, or left as it lies.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Mending {
+pub(super) enum RecoveryMode {
     /// The newest segment is made durable, and its torn tail is cut.
-    Mend,
+    Repair,
     /// Nothing is written.
-    Leave,
+    ReadOnly,
 }
 
 /// Replays the footers of the sealed segments and all frames of the newest one, and mends the newest.
@@ -271,7 +271,7 @@ pub(super) fn replay(
     disk: &dyn Disk,
     dir: &Path,
     used: Vec<Segment>,
-    mending: Mending,
+    mode: RecoveryMode,
 ) -> Result<(Replay, Newest), WalError> {
     let mut replay = Replay::default();
     let mut used: Vec<Arc<Segment>> = used.into_iter().map(Arc::new).collect();
@@ -287,7 +287,7 @@ pub(super) fn replay(
         replay.map.sealed(segment, &footer);
     }
     check_link(&replay.map, previous_term, &newest)?;
-    let newest = replay_newest(&mut replay, disk, dir, newest, mending)?;
+    let newest = replay_newest(&mut replay, disk, dir, newest, mode)?;
     let needed = replay.map.purged.map_or(0, |(index, _)| index + 1);
     if first.sequence > 1 && first.first_index > needed {
         let file = dir.join(super::segment::file_name(first.sequence - 1));
@@ -311,18 +311,18 @@ fn replay_newest(
     disk: &dyn Disk,
     dir: &Path,
     segment: Arc<Segment>,
-    mending: Mending,
+    mode: RecoveryMode,
 ) -> Result<Newest, WalError> {
     let salt = segment.header.salt;
     let footer = read_footer(&segment)?;
     replay.map.begin(segment.clone(), HEADER_BYTES as u64);
-    let mut tape = Tape::new(&*segment.file, segment.bytes());
+    let mut reader = SegmentReader::new(&*segment.file, segment.bytes());
     let (mut at, mut durable, mut ends_in_seal) = (HEADER_BYTES as u64, 0, false);
     let stop = loop {
         if footer.as_ref().is_some_and(|footer| footer.end == at) {
             break None;
         }
-        let frame = match tape.frame(at, salt)? {
+        let frame = match reader.frame(at, salt)? {
             Ok(frame) => frame,
             Err(no) => break Some(no),
         };
@@ -336,18 +336,18 @@ fn replay_newest(
         None => None,
         Some(no @ NoFrame::Kind(_)) => return Err(damage(&segment, at, Flaw::Frame(no))),
         Some(no) => {
-            let behind = tape.behind(at, salt)?;
+            let behind = reader.scan_tail(at, salt)?;
             // Whatever was sealed was synced first, to the last frame.
             if (behind.durable_upto > at || durable > at || footer.is_some()) && !planted!(DamageCut) {
                 return Err(damage(&segment, at, Flaw::Frame(no)));
             }
-            match mending {
-                Mending::Mend => cut_torn_tail(disk, dir, &segment, at, &behind)?,
-                Mending::Leave => None,
+            match mode {
+                RecoveryMode::Repair => cut_torn_tail(disk, dir, &segment, at, &behind)?,
+                RecoveryMode::ReadOnly => None,
             }
         }
     };
-    if mending == Mending::Mend {
+    if mode == RecoveryMode::Repair {
         let rewrite_end = if footer.is_some() { segment.bytes() } else { at };
         make_durable(&segment, durable, rewrite_end)?;
     }
@@ -370,7 +370,7 @@ fn make_durable(segment: &Segment, durable_upto: u64, end: u64) -> Result<(), Wa
 
 /// Whether bytes of this life lie behind the last frame, which ends at `at`. In a file that was used before, they are its
 /// past, unless they bear the salt of this life.
-pub(super) fn is_torn(segment: &Segment, at: u64, behind: &Behind) -> bool {
+pub(super) fn is_torn(segment: &Segment, at: u64, behind: &TailScan) -> bool {
     behind.salted || (segment.header.recycled_from == 0 && behind.data_end > at)
 }
 
@@ -380,7 +380,7 @@ fn cut_torn_tail(
     dir: &Path,
     segment: &Segment,
     at: u64,
-    behind: &Behind,
+    behind: &TailScan,
 ) -> Result<Option<TornTail>, WalError> {
     if !is_torn(segment, at, behind) {
         return Ok(None);
@@ -418,9 +418,9 @@ fn cut_torn_tail(
 fn is_only_a_seal(segment: &Segment, at: u64) -> Result<bool, DiskError> {
     let (mut seal, salt, end) = (Vec::new(), segment.header.salt, at + HEAD_BYTES as u64);
     Frame { kind: Kind::Seal, index: 0, term: 0, durable_upto: at, payload: &[] }.encode(salt, &mut seal);
-    let mut tape = Tape::new(&*segment.file, segment.bytes());
-    let flipped: u32 = tape.view(at, HEAD_BYTES)?.iter().zip(&seal).map(|(is, was)| (is ^ was).count_ones()).sum();
-    Ok(flipped == 1 && !is_torn(segment, end, &tape.behind(end, salt)?))
+    let mut reader = SegmentReader::new(&*segment.file, segment.bytes());
+    let flipped: u32 = reader.view(at, HEAD_BYTES)?.iter().zip(&seal).map(|(is, was)| (is ^ was).count_ones()).sum();
+    Ok(flipped == 1 && !is_torn(segment, end, &reader.scan_tail(end, salt)?))
 }
 
 fn copy_number(name: &str) -> Option<u64> {

@@ -10,7 +10,7 @@ use super::{
     map::Extract,
     recovery::read_footer,
     segment::{HEADER_BYTES, Header, HeaderRead, Segment},
-    tape::Tape,
+    segment_reader::SegmentReader,
 };
 use crate::disk::DiskError;
 
@@ -50,10 +50,10 @@ impl Scrub {
             }
             self.at = HEADER_BYTES as u64;
         }
-        let mut tape = Tape::new(&*segment.file, end);
+        let mut reader = SegmentReader::new(&*segment.file, end);
         let until = end.min(self.at + SCRUB_STEP_BYTES);
         while self.at < until {
-            let frame = match tape.frame(self.at, segment.header.salt)? {
+            let frame = match reader.frame(self.at, segment.header.salt)? {
                 Ok(frame) => frame,
                 Err(no) => return Ok(Step::Damaged(self.at, Flaw::Frame(no))),
             };

@@ -4,10 +4,10 @@ use std::{path::Path, sync::Arc};
 
 use super::{
     error::{Damage, WalError},
-    recovery::{self, Mending, is_torn},
+    recovery::{self, RecoveryMode, is_torn},
     scrub::Scrub,
     segment::Identity,
-    tape::Tape,
+    segment_reader::SegmentReader,
 };
 use crate::disk::{Disk, Mode};
 
@@ -40,7 +40,7 @@ pub fn verify(disk: &dyn Disk, dir: &Path) -> Result<Verified, WalError> {
     if survey.used.is_empty() {
         return Err(not_created());
     }
-    let (replay, newest) = recovery::replay(disk, dir, survey.used, Mending::Leave)?;
+    let (replay, newest) = recovery::replay(disk, dir, survey.used, RecoveryMode::ReadOnly)?;
     let extracts = replay.map.extracts();
     let segments = extracts.len() as u64;
     let (mut bytes, mut damages) = (0, Vec::<Damage>::new());
@@ -53,7 +53,7 @@ pub fn verify(disk: &dyn Disk, dir: &Path) -> Result<Verified, WalError> {
         return Err(WalError::Damaged(Arc::new(damages)));
     }
     let segment = &newest.segment;
-    let behind = Tape::new(&*segment.file, segment.bytes()).behind(newest.end, segment.header.salt)?;
+    let behind = SegmentReader::new(&*segment.file, segment.bytes()).scan_tail(newest.end, segment.header.salt)?;
     let torn = !newest.sealed && is_torn(segment, newest.end, &behind);
     let bounds = replay.map.bounds;
     let torn_at = torn.then_some(newest.end);

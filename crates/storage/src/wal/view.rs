@@ -8,7 +8,7 @@ use super::{
     Recovered, WalEntry, WalError,
     handle::recovered,
     map::Map,
-    recovery::{self, Mending},
+    recovery::{self, RecoveryMode},
     segment::Identity,
 };
 use crate::disk::{Disk, Mode};
@@ -30,7 +30,7 @@ impl WalView {
         if survey.used.is_empty() {
             return Err(WalError::NotCreated(dir.to_owned()));
         }
-        let (replay, newest) = recovery::replay(disk, dir, survey.used, Mending::Leave)?;
+        let (replay, newest) = recovery::replay(disk, dir, survey.used, RecoveryMode::ReadOnly)?;
         let recovered = recovered(&replay, &newest, identity);
         Ok(Self { map: RwLock::new(replay.map), recovered })
     }

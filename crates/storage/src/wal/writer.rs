@@ -25,8 +25,8 @@ use super::{
     error::WalError,
     frame::{Frame, Kind, PeerMark, frame_bytes},
     queue::{Done, Request, Shared, Work},
-    reserve::Spare,
     segment::{HEADER_BYTES, Header, Identity, Segment, footer_bytes},
+    segment_pool::Spare,
 };
 
 /// What to wait for before the next [`Writer::step`].
@@ -46,7 +46,7 @@ pub enum Step {
 
 /// What every segment repeats at its head, so that recycling the older ones loses none of it.
 #[derive(Default)]
-pub(super) struct Repeated {
+pub(super) struct CarriedOver {
     pub(super) vote: Option<Bytes>,
     pub(super) purged: Option<Purged>,
     pub(super) marks: BTreeMap<NodeId, PeerMark>,
@@ -74,7 +74,7 @@ pub struct Writer {
     current: Option<Done>,
     /// All frames of these calls are in `frames` or before.
     finished: Vec<Done>,
-    repeated: Repeated,
+    repeated: CarriedOver,
     seal_due: bool,
     /// Terms and points that the segment's footer has, or will have at most once `frames` is written.
     terms: usize,
@@ -90,7 +90,7 @@ impl Writer {
         identity: Identity,
         segment: Arc<Segment>,
         at: u64,
-        repeated: Repeated,
+        repeated: CarriedOver,
         seal_due: bool,
     ) -> Self {
         let mut writer = Self {
@@ -173,7 +173,7 @@ impl Writer {
                 Step::NoRoom => self.shared.wait_for_room(),
                 Step::SealDue => {
                     let began = Instant::now();
-                    let has_come = come_soon && self.shared.look_out();
+                    let has_come = come_soon && self.shared.spin_for_work();
                     if !has_come && self.shared.wait_before_seal() {
                         self.seal();
                     }
@@ -331,7 +331,7 @@ impl Writer {
         if fits {
             return Ok(true);
         }
-        self.shared.reserve.grow_beyond(self.segment.bytes());
+        self.shared.pool.grow_beyond(self.segment.bytes());
         self.roll(bytes)
     }
 
@@ -381,7 +381,7 @@ impl Writer {
             map.synced(self.at);
             map.retire()
         };
-        self.shared.reserve.retire(retired);
+        self.shared.pool.retire(retired);
         self.recount();
     }
 
@@ -396,7 +396,7 @@ impl Writer {
     fn roll(&mut self, bytes: u64) -> Result<bool, WalError> {
         let least = HEADER_BYTES as u64 + self.repeated.bytes() + bytes + frame_bytes(0) + footer_bytes(4, 4);
         // First of all: a sealed segment without a next one could take no vote.
-        let Some(spare) = self.shared.reserve.take(least)? else { return Ok(false) };
+        let Some(spare) = self.shared.pool.take(least)? else { return Ok(false) };
         let footer = self.shared.map.read().footer().encode();
         let old = &self.segment;
         old.file.write_at(&footer, old.bytes() - footer.len() as u64)?;
@@ -419,7 +419,7 @@ impl Writer {
             map.begin(self.segment.clone(), self.at);
             map.retire()
         };
-        self.shared.reserve.retire(retired);
+        self.shared.pool.retire(retired);
         self.seal_due = true;
         self.recount();
         Ok(())
@@ -439,7 +439,7 @@ pub(super) fn begin_segment(
     identity: Identity,
     first_index: u64,
     previous_term: u64,
-    repeated: &Repeated,
+    repeated: &CarriedOver,
 ) -> Result<Segment, WalError> {
     let header = Header {
         identity,
@@ -457,7 +457,7 @@ pub(super) fn begin_segment(
     Ok(Segment { file: spare.file, header })
 }
 
-impl Repeated {
+impl CarriedOver {
     /// Bytes of the frames that repeat it.
     pub(super) fn bytes(&self) -> u64 {
         let vote = self.vote.as_ref().map_or(0, |vote| frame_bytes(vote.len()));

@@ -6,7 +6,7 @@ use super::frame::{ALIGN, Frame, HEAD_BYTES, NoFrame, SALT_AT, announced_bytes, 
 use crate::disk::{DiskError, File, set_bytes};
 
 /// A window on a file that slides forward. Frames are borrowed from it.
-pub(super) struct Tape<'f> {
+pub(super) struct SegmentReader<'f> {
     file: &'f dyn File,
     /// Nothing is read at or beyond this offset.
     limit: u64,
@@ -17,7 +17,7 @@ pub(super) struct Tape<'f> {
 
 /// What lies behind a place where no frame is.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Behind {
+pub(super) struct TailScan {
     /// The largest `durable_upto` of the valid frames there.
     pub(super) durable_upto: u64,
     /// Valid frames there.
@@ -28,7 +28,7 @@ pub(super) struct Behind {
     pub(super) data_end: u64,
 }
 
-impl<'f> Tape<'f> {
+impl<'f> SegmentReader<'f> {
     pub(super) fn new(file: &'f dyn File, limit: u64) -> Self {
         Self::with_chunk(file, limit, WAL_READ_CHUNK_BYTES)
     }
@@ -92,8 +92,8 @@ impl<'f> Tape<'f> {
     }
 
     /// Looks at every place behind the hole at `hole` where a frame could begin.
-    pub(super) fn behind(&mut self, hole: u64, salt: u32) -> Result<Behind, DiskError> {
-        let mut behind = Behind { salted: self.has_damaged_salt(hole, salt)?, ..Behind::default() };
+    pub(super) fn scan_tail(&mut self, hole: u64, salt: u32) -> Result<TailScan, DiskError> {
+        let mut behind = TailScan { salted: self.has_damaged_salt(hole, salt)?, ..TailScan::default() };
         let mut at = hole;
         while at < self.limit {
             // A stretch that is looked through for the salt before any frame is tried.
@@ -157,8 +157,8 @@ mod tests {
             disk.create_dir_all(Path::new("/log")).unwrap();
             let file = disk.open(Path::new("/log/segment"), Mode::CreateNew).unwrap();
             file.zero_fill(0, length).and_then(|()| file.write_at(&frame, at as u64)).unwrap();
-            let found = Behind { durable_upto: 99, frames: 1, salted: true, data_end: (at + frame.len()) as u64 };
-            assert_eq!(Tape::new(&*file, length).behind(0, salt).unwrap(), found, "at {at}");
+            let found = TailScan { durable_upto: 99, frames: 1, salted: true, data_end: (at + frame.len()) as u64 };
+            assert_eq!(SegmentReader::new(&*file, length).scan_tail(0, salt).unwrap(), found, "at {at}");
         }
     }
 }

@@ -39,7 +39,7 @@ struct Ready {
     spare: Option<Spare>,
 }
 
-pub(super) struct Reserve {
+pub(super) struct SegmentPool {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     /// Size of the next segment to be made.
@@ -48,7 +48,7 @@ pub(super) struct Reserve {
     /// Segments with a lower sequence are deleted instead of recycled.
     recycles_from: AtomicU64,
     /// The last try to make a segment found no room for it.
-    is_lacking: AtomicBool,
+    is_out_of_space: AtomicBool,
     /// Whether what was written is to be gone with its segment.
     erases: AtomicBool,
     ready: Mutex<Ready>,
@@ -66,7 +66,7 @@ struct Due {
     closed: bool,
 }
 
-impl Reserve {
+impl SegmentPool {
     /// `sequence` is that of the next segment, which `spare` is ready for, where there is one.
     pub(super) fn new(disk: Arc<dyn Disk>, dir: &Path, options: &Options, sequence: u64, spare: Option<Spare>) -> Self {
         debug_assert!(spare.as_ref().is_none_or(|spare| spare.sequence == sequence));
@@ -76,7 +76,7 @@ impl Reserve {
             segment_bytes: AtomicU64::new(options.first_segment_bytes),
             segment_bytes_max: options.segment_bytes,
             recycles_from: AtomicU64::new(0),
-            is_lacking: AtomicBool::new(false),
+            is_out_of_space: AtomicBool::new(false),
             erases: AtomicBool::new(false),
             ready: Mutex::new(Ready { sequence, spare }),
             retired: Mutex::new(VecDeque::new()),
@@ -96,8 +96,8 @@ impl Reserve {
     }
 
     /// Whether the last try to make a segment found no room for it.
-    pub(super) fn is_lacking(&self) -> bool {
-        self.is_lacking.load(Ordering::Acquire)
+    pub(super) fn is_out_of_space(&self) -> bool {
+        self.is_out_of_space.load(Ordering::Acquire)
     }
 
     /// The next segment's file, of at least so many bytes. Waits for the one being made, or makes it. `None` where the disk
@@ -218,11 +218,11 @@ impl Reserve {
     fn or_lacking(&self, sequence: u64, made: Result<Spare, DiskError>) -> Result<Option<Spare>, DiskError> {
         match made {
             Ok(spare) => {
-                self.is_lacking.store(false, Ordering::Release);
+                self.is_out_of_space.store(false, Ordering::Release);
                 Ok(Some(spare))
             }
             Err(error) if error.is_full() && matches!(error.call, Call::Create | Call::ZeroFill | Call::Sync) => {
-                if !self.is_lacking.swap(true, Ordering::AcqRel) {
+                if !self.is_out_of_space.swap(true, Ordering::AcqRel) {
                     tracing::error!(%error, "not enough disk space for the next log segment");
                 }
                 match self.disk.remove(&self.dir.join(file_name(sequence))) {
@@ -277,7 +277,7 @@ impl Reserve {
     }
 
     /// There may be room by now.
-    pub(super) fn look_again(&self) {
+    pub(super) fn retry(&self) {
         self.due.lock().work = true;
     }
 
@@ -291,7 +291,7 @@ impl Reserve {
     pub(super) fn wait(&self) -> bool {
         let mut due = self.due.lock();
         while !due.work && !due.closed {
-            if !self.is_lacking() {
+            if !self.is_out_of_space() {
                 self.wake.wait(&mut due);
             } else if self.wake.wait_for(&mut due, WAL_ROOM_AGAIN).timed_out() {
                 break;
