@@ -23,7 +23,7 @@ use semel_records::{
 };
 use semel_storage::{
     encryption::{Field, Subject, reencryption},
-    store::overlay::Stretch,
+    store::overlay::ScanChunk,
 };
 use tokio::time::Instant;
 
@@ -245,7 +245,7 @@ impl Keeper {
     async fn look_at_records(&self, pass: &mut Pass) -> Result<Vec<Arc<Logged>>, Refusal> {
         let records = self.consensus.records();
         let Some(tenant) = &pass.of else { return Ok(Vec::new()) };
-        let Stretch { found, reached } =
+        let ScanChunk { found, reached } =
             records.read().scan_heads(tenant, None, pass.after.as_ref(), limits::RESEALED_STEP);
         let (mut commands, mut bytes, mut looked, mut resumed) = (Vec::new(), 0, 0, Instant::now());
         for (record, _) in &found {

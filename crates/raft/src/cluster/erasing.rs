@@ -148,7 +148,7 @@ impl Shared {
         let last = roll(running).await?;
         leave_behind(running, last).await?;
         let (records, engines) = (Arc::clone(&running.records), Arc::clone(&running.state.engines));
-        blocking(move || records.write_anew(&*engines)).await.map_err(io::Error::other)?;
+        blocking(move || records.rewrite(&*engines)).await.map_err(io::Error::other)?;
         let options = self.options.clone();
         blocking(move || options.remove_set_aside(0)).await.map_err(io::Error::other)?;
         blocking(erase_freed).await.map_err(io::Error::other)?;

@@ -115,7 +115,7 @@ impl Room {
 
     /// Whether this node's own disk is short of room.
     pub(crate) fn is_full(&self) -> bool {
-        self.space.is_short() || self.records.is_put_off() || self.wal.last_room().is_some()
+        self.space.is_short() || self.records.is_flush_deferred() || self.wal.last_room().is_some()
     }
 
     /// The figures behind it.
@@ -150,7 +150,7 @@ impl Room {
     /// Whether entries of so many bytes find room that is there already, in the log and in memory.
     pub(crate) fn takes(&self, bytes: usize) -> bool {
         let fits = self.wal.last_room().is_none_or(|left| left > bytes as u64);
-        fits && (self.records.has_room() || !self.records.is_put_off())
+        fits && (self.records.has_room() || !self.records.is_flush_deferred())
     }
 
     /// Looks at this disk and at what the others tell of theirs.

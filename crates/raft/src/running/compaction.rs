@@ -83,7 +83,7 @@ impl Compaction {
             }
             match self.take().await {
                 Ok(_) => was_put_off = false,
-                Err(error) if self.state.records.is_for_room(&error) => {
+                Err(error) if self.state.records.is_disk_full_error(&error) => {
                     was_put_off = self.put_off(was_put_off);
                     tokio::time::sleep(Duration::from_millis(limits::SPACE_AGAIN_MS)).await;
                 }
@@ -171,7 +171,7 @@ impl Compaction {
         let state = self.state.clone();
         let written = blocking(move || state.write_snapshot_with(index, Haste::AtLeisure)).await;
         if let Err(error) = &written
-            && !self.state.records.is_for_room(error)
+            && !self.state.records.is_disk_full_error(error)
         {
             fatal::end(format!("a snapshot can't be written: {}", ErrorChain(error)));
         }

@@ -194,7 +194,7 @@ impl Options {
             space: Arc::new(space),
             prepared: Arc::default(),
         };
-        state.records.mind_room(Arc::clone(&state.space), Arc::clone(&self.engines));
+        state.records.defer_flushes_when_full(Arc::clone(&state.space), Arc::clone(&self.engines));
         Ok(Opened { wal, log, state })
     }
 

@@ -214,7 +214,7 @@ impl StateMachine {
             return newest.map(|file| self.core_snapshot(file)).transpose();
         }
         match self.write_snapshot(Haste::AtOnce) {
-            Err(error) if self.records.is_for_room(&error) => Ok(None),
+            Err(error) if self.records.is_disk_full_error(&error) => Ok(None),
             written => written.map(Some),
         }
     }
@@ -336,7 +336,7 @@ impl RaftStateMachine<Types> for StateMachine {
                 entry = self.log.load(entry.log_id, &mut ahead).await?;
             }
             // Whoever catches up applies faster than the store is written; a leader proposes no more than it takes.
-            self.records.room_for_decided().await;
+            self.records.wait_for_overlay_room().await;
             let answers = self.apply_entry(&entry, &mut membership);
             self.progress.set_applied(entry.log_id.index);
             if let Some(responder) = responder {

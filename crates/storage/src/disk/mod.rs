@@ -16,7 +16,7 @@
 pub mod fault;
 mod os;
 mod paced;
-mod removal;
+mod paced_deletion;
 mod space;
 #[cfg(test)]
 mod tests;
@@ -30,7 +30,7 @@ use std::{
 pub(crate) use os::walk;
 pub use os::{EntryKind, OsDisk};
 pub use paced::Pace;
-pub use removal::removed_files_are_closed;
+pub use paced_deletion::removed_files_are_closed;
 pub use space::{Space, is_full};
 
 /// What was asked of the disk: named in errors, and counted and failed by [`fault::FaultDisk`].

@@ -9,7 +9,7 @@ use std::{
 
 use semel_core::limits::DISK_PIECE_BYTES;
 
-use super::{Call, Disk, DiskError, File, Lock, Mode, Pace, removal};
+use super::{Call, Disk, DiskError, File, Lock, Mode, Pace, paced_deletion};
 
 /// The real disk.
 #[derive(Debug, Clone, Copy, Default)]
@@ -74,7 +74,7 @@ impl Disk for OsDisk {
         let mut options = fs::OpenOptions::new();
         options.read(true).write(mode != Mode::Read).create_new(mode == Mode::CreateNew).mode(0o600);
         let call = if mode == Mode::CreateNew { Call::Create } else { Call::Open };
-        let file = options.open(path).and_then(removal::track).map_err(|e| DiskError::new(call, path, e))?;
+        let file = options.open(path).and_then(paced_deletion::track).map_err(|e| DiskError::new(call, path, e))?;
         Ok(Arc::new(OsFile { path: path.to_owned(), file }))
     }
 
@@ -83,7 +83,7 @@ impl Disk for OsDisk {
     }
 
     fn remove(&self, path: &Path) -> Result<(), DiskError> {
-        removal::remove(path).map_err(|e| DiskError::new(Call::Remove, path, e))
+        paced_deletion::remove(path).map_err(|e| DiskError::new(Call::Remove, path, e))
     }
 
     fn list(&self, dir: &Path) -> Result<Vec<String>, DiskError> {
@@ -97,7 +97,7 @@ impl Disk for OsDisk {
     fn remove_dir_all(&self, dir: &Path) -> Result<(), DiskError> {
         if !dir.is_symlink() {
             // The call below reports whatever is left.
-            let _ = walk(dir, &mut |path, _| drop(removal::remove(&path)));
+            let _ = walk(dir, &mut |path, _| drop(paced_deletion::remove(&path)));
         }
         fs::remove_dir_all(dir).map_err(|e| DiskError::new(Call::RemoveDir, dir, e))
     }
@@ -152,10 +152,12 @@ impl OsDisk {
         // NONBLOCK: opening a pipe would wait for its writer.
         let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
         let file =
-            fs::OpenOptions::new().read(true).custom_flags(flags).open(path).and_then(removal::track).map_err(|e| {
-                let is_link = e.raw_os_error() == Some(rustix::io::Errno::LOOP.raw_os_error());
-                fail(if is_link { io::ErrorKind::InvalidInput.into() } else { e })
-            })?;
+            fs::OpenOptions::new().read(true).custom_flags(flags).open(path).and_then(paced_deletion::track).map_err(
+                |e| {
+                    let is_link = e.raw_os_error() == Some(rustix::io::Errno::LOOP.raw_os_error());
+                    fail(if is_link { io::ErrorKind::InvalidInput.into() } else { e })
+                },
+            )?;
         if !file.metadata().map_err(fail)?.is_file() {
             return Err(fail(io::ErrorKind::InvalidInput.into()));
         }

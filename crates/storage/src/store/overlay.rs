@@ -2,8 +2,8 @@
 //! in the active layer, in the one that is being flushed, then in the engine.
 
 mod due;
+mod head_cache;
 mod lists;
-mod looked;
 mod ordered;
 mod scans;
 
@@ -35,8 +35,8 @@ use semel_records::{
 };
 use semel_runtime::fatal;
 
-pub use self::ordered::Stretch;
-use self::{due::Frontier, lists::Lists, looked::Looked};
+pub use self::ordered::ScanChunk;
+use self::{due::Frontier, head_cache::HeadCache, lists::Lists};
 use super::{
     engine::{Engine, EngineError, KeyRange},
     layer::{Changes, ENTRY_BYTES, Layer, SincePlace, Slot},
@@ -61,7 +61,7 @@ pub struct Overlay {
     keys: KeyTable,
     lists: Lists,
     frontier: Mutex<Frontier>,
-    looked: Mutex<Looked>,
+    head_cache: Mutex<HeadCache>,
     /// Whether an entry is being applied: what is found then is about to change, and not remembered.
     is_applying: bool,
     /// Up to where the heads of a closed tenant were removed: nothing comes before it any more.
@@ -180,7 +180,7 @@ impl Overlay {
             keys,
             lists,
             frontier: Mutex::new(Frontier::at(due_from)),
-            looked: Mutex::default(),
+            head_cache: Mutex::default(),
             is_applying: false,
             emptied_to: None,
             touched: Vec::new(),
@@ -354,19 +354,19 @@ impl State for Overlay {
     }
 
     fn load(&self, record: &RecordRef) -> Option<Arc<Head>> {
-        if let Some(head) = self.looked.lock().get(record) {
+        if let Some(head) = self.head_cache.lock().get(record) {
             return head;
         }
         let changed = self.layers().find_map(|layer| layer.heads.get(record));
         let head = changed.unwrap_or_else(|| self.stored(&StoreKey::Head(record.clone())).map(Arc::new));
-        if !self.is_applying || Looked::is_wide(&head) {
-            self.looked.lock().remember(record, &head);
+        if !self.is_applying || HeadCache::is_wide(&head) {
+            self.head_cache.lock().remember(record, &head);
         }
         head
     }
 
     fn save(&mut self, record: &RecordRef, head: Option<Arc<Head>>) {
-        self.looked.get_mut().forget(record);
+        self.head_cache.get_mut().forget(record);
         self.lists.follow(record, head.is_some());
         self.touch(record, head.as_ref());
         self.active.heads.put(record, head, &mut self.active.bytes);

@@ -12,8 +12,8 @@
 //! - S5. Nothing reaches the engine that the log here does not hold durably: what a member applies may be decided before its own
 //!   disk has it, and a store that is ahead of its log is taken for one whose log was lost.
 
-mod anew;
-mod put_off;
+mod deferred_flush;
+mod rewrite;
 
 use std::{
     io,
@@ -167,8 +167,8 @@ pub struct Records {
     unfinished: Mutex<Option<Unfinished>>,
     /// How far the log is durable.
     durable: RwLock<Option<Durable>>,
-    room_for: OnceLock<put_off::RoomFor>,
-    is_put_off: AtomicBool,
+    space_guard: OnceLock<deferred_flush::SpaceGuard>,
+    is_flush_deferred: AtomicBool,
     /// The engine has failed for want of room, and writes no more: another takes its place once there is room.
     is_spent: AtomicBool,
     has_changed: AtomicBool,
@@ -236,8 +236,8 @@ impl Records {
             measured: OnceLock::new(),
             unfinished: Mutex::default(),
             durable: RwLock::default(),
-            room_for: OnceLock::new(),
-            is_put_off: AtomicBool::new(false),
+            space_guard: OnceLock::new(),
+            is_flush_deferred: AtomicBool::new(false),
             is_spent: AtomicBool::new(false),
             has_changed: AtomicBool::new(true),
         })
@@ -428,7 +428,7 @@ impl Records {
     /// When the engine can't be read or written, or the disk has no room for what is to be flushed.
     pub fn snapshot(&self) -> Result<View, StoreError> {
         let boundary = self.boundary.lock();
-        self.have_room()?;
+        self.check_space()?;
         self.flush_at(&boundary)?;
         let engine = Arc::clone(&self.inner.read().overlay.engine);
         let rows = engine.snapshot()?;
@@ -474,7 +474,7 @@ impl Records {
             listener.replaced(&inner.overlay);
         }
         drop(inner);
-        self.forget_put_off();
+        self.clear_deferred_flush();
         self.has_changed.store(true, Ordering::Relaxed);
         old.overlay.engine.retire();
         self.room.notify_waiters();
@@ -524,7 +524,7 @@ impl Records {
         // Entries that change nothing move the mark alone: the last flush takes it along, and the next start reads less.
         let is_moved = is_over && !self.inner.read().mark.membership.is_empty();
         if (is_moved || !self.is_flushed())
-            && let Err(error) = self.flush_or_put_off()
+            && let Err(error) = self.flush_or_defer()
         {
             if !self.wanted.lock().is_abandoned {
                 fatal::end(format!("the store can't be written: {}", crate::ErrorChain(&error)));

@@ -11,7 +11,7 @@ use semel_records::{
     data::{Globals, RecordRef, SinceList, StateWord},
     rules::{State, index::queue::QUEUE},
 };
-use semel_storage::store::overlay::{Overlay, Stretch};
+use semel_storage::store::overlay::{Overlay, ScanChunk};
 
 use crate::{
     admission::work,
@@ -234,7 +234,7 @@ fn examine(
     let is_wanted = |(at, _): &(Time, RecordRef)| !skips_waits || *at <= state.globals().time;
     let mut examined = Vec::new();
     for list in &lists[first..] {
-        let Stretch { mut found, reached } = state.since(tenant, *list, from.take().as_ref(), max - examined.len());
+        let ScanChunk { mut found, reached } = state.since(tenant, *list, from.take().as_ref(), max - examined.len());
         found.retain(|(entry, _)| is_wanted(entry));
         let reached = reached.filter(is_wanted);
         let place = |(at, record): &(Time, RecordRef)| Place::Since {

@@ -9,7 +9,7 @@ use semel_records::{
     data::{Deadline, RecordRef},
 };
 
-use super::{Overlay, Stretch, end, ordered::newest};
+use super::{Overlay, ScanChunk, end, ordered::newest};
 use crate::store::engine::KeyRange;
 
 type Place = (Time, RecordRef);
@@ -61,7 +61,7 @@ impl Frontier {
     fn stored<'a>(&'a mut self, of: &'a Overlay, now: Time) -> impl Iterator<Item = (Place, Option<Deadline>)> + 'a {
         (0..).map_while(move |next| {
             while next == self.ahead.len() {
-                let Stretch { found, reached } = of.stored_deadlines(&self.unread_by(now)?);
+                let ScanChunk { found, reached } = of.stored_deadlines(&self.unread_by(now)?);
                 self.ahead.extend(found);
                 self.unread = reached.map_or(Unread::Nothing, Unread::Behind);
             }
@@ -92,12 +92,12 @@ impl Overlay {
         due
     }
 
-    fn stored_deadlines(&self, range: &KeyRange) -> Stretch<Place, Deadline> {
+    fn stored_deadlines(&self, range: &KeyRange) -> ScanChunk<Place, Deadline> {
         let stored = self.stored_in(range).map(|(key, deadline)| match key {
             StoreKey::Deadline(at, record) => ((at, record), deadline),
             _ => end("the store can't be read", "unexpected key in the deadline index"),
         });
-        Stretch::of(iter::empty(), stored, limits::DEADLINES_READ_AHEAD)
+        ScanChunk::of(iter::empty(), stored, limits::DEADLINES_READ_AHEAD)
     }
 }
 

@@ -33,14 +33,14 @@ pub(super) fn newest<Place: Ord, Value>(
 
 /// A part of something that is read in order, and small enough to be read while nothing is applied.
 #[derive(Debug)]
-pub struct Stretch<Place, Value> {
+pub struct ScanChunk<Place, Value> {
     /// In order. Where much was removed they are few or none, whatever may follow.
     pub found: Vec<(Place, Value)>,
     /// Behind which the next one begins; none where this is the last.
     pub reached: Option<Place>,
 }
 
-impl<Place: Ord + Clone, Value> Stretch<Place, Value> {
+impl<Place: Ord + Clone, Value> ScanChunk<Place, Value> {
     /// Up to `max` (at least 1) of what the layers hold, and else the engine. Both ascend, and have no value where it was removed.
     pub(super) fn of(
         newer: impl Iterator<Item = (Place, Option<Value>)>,
@@ -69,10 +69,10 @@ impl Overlay {
         operation: Option<KeyedHash>,
         after: Option<&RecordRef>,
         max: usize,
-    ) -> Stretch<RecordRef, Arc<Head>> {
+    ) -> ScanChunk<RecordRef, Arc<Head>> {
         if let Some(list) = operation.filter(|operation| LISTS.contains(operation)) {
             let entries = self.lists.entries(tenant, list, after).map(|entry| (entry.clone(), self.load(&entry)));
-            return Stretch::of(entries, iter::empty(), max);
+            return ScanChunk::of(entries, iter::empty(), max);
         }
         let wanted = |record: &RecordRef| {
             record.tenant == *tenant
@@ -89,7 +89,7 @@ impl Overlay {
             StoreKey::Head(record) => Some((record, head.map(Arc::new))),
             _ => None,
         });
-        Stretch::of(newer, stored, max)
+        ScanChunk::of(newer, stored, max)
     }
 
     /// The names of the entries that follow a place in a list such as the queue, in order. This reads only memory.
@@ -105,7 +105,7 @@ impl Overlay {
         list: SinceList,
         after: Option<&(Time, RecordRef)>,
         max: usize,
-    ) -> Stretch<(Time, RecordRef), Position> {
+    ) -> ScanChunk<(Time, RecordRef), Position> {
         let prefix = keys::since_prefix(tenant, list);
         let mut range = KeyRange::prefix(prefix);
         if let Some((at, record)) = after {
@@ -120,7 +120,7 @@ impl Overlay {
             StoreKey::Since(_, at, record) => Some(((at, record), swept)),
             _ => None,
         });
-        Stretch::of(newer, stored, max)
+        ScanChunk::of(newer, stored, max)
     }
 
     pub(super) fn stored_in<T: bincode::Decode<()>>(

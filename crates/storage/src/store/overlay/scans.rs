@@ -1,4 +1,4 @@
-//! Scans over all tenants for `apply`. Where a [`Stretch`] ends differs between replicas, so these read on until they
+//! Scans over all tenants for `apply`. Where a [`ScanChunk`] ends differs between replicas, so these read on until they
 //! have `max` results or reach the end.
 
 use std::{ops::Bound, sync::Arc};
@@ -9,7 +9,7 @@ use semel_records::{
     rules::State,
 };
 
-use super::{Overlay, Stretch};
+use super::{Overlay, ScanChunk};
 
 /// See [`State::heads_after`].
 pub(super) fn heads_after(state: &Overlay, cursor: Option<&RecordRef>, max: usize) -> Vec<(RecordRef, Arc<Head>)> {
@@ -22,7 +22,7 @@ pub(super) fn heads_after(state: &Overlay, cursor: Option<&RecordRef>, max: usiz
             if heads.len() == max {
                 return heads;
             }
-            let Stretch { found, reached } = state.scan_heads(tenant, None, after.as_ref(), max - heads.len());
+            let ScanChunk { found, reached } = state.scan_heads(tenant, None, after.as_ref(), max - heads.len());
             heads.extend(found);
             after = reached;
             if after.is_none() {
@@ -39,7 +39,7 @@ pub(super) fn in_progress_until(state: &Overlay, until: Time, max: usize) -> Vec
     for tenant in state.tenants.keys().filter(|tenant| state.counters(tenant, None).in_progress > 0) {
         let mut after = None;
         while records.len() < max {
-            let Stretch { found, reached } =
+            let ScanChunk { found, reached } =
                 state.since(tenant, SinceList::InProgress, after.as_ref(), max - records.len());
             records.extend(found.into_iter().filter_map(|((at, record), _)| (at <= until).then_some(record)));
             after = reached.filter(|(at, _)| *at <= until);

@@ -228,7 +228,10 @@ impl Place {
 
     fn store(&self, engine: Arc<dyn Engine>) -> Records {
         let store = Records::open(engine).unwrap();
-        store.mind_room(Arc::new(Space::new(Arc::new(self.disk.clone()), Path::new("/d"), 1000)), self.engines.clone());
+        store.defer_flushes_when_full(
+            Arc::new(Space::new(Arc::new(self.disk.clone()), Path::new("/d"), 1000)),
+            self.engines.clone(),
+        );
         store
     }
 
@@ -303,17 +306,17 @@ fn run(steps: Vec<Step>) {
                 let commands = commands.into_iter().map(Arc::new).collect();
                 apply(&store, &mut plain, Entry { time: Time(time), commands });
             }
-            Step::Flush => store.flush_or_put_off().unwrap(),
+            Step::Flush => store.flush_or_defer().unwrap(),
             Step::Full => place.set_full(true),
             Step::Room => place.set_full(false),
             Step::Reopen => {
                 place.set_full(false);
-                store.flush_or_put_off().unwrap();
+                store.flush_or_defer().unwrap();
                 store = place.store(engine(&store));
             }
             Step::Install => {
                 place.set_full(false);
-                store.flush_or_put_off().unwrap();
+                store.flush_or_defer().unwrap();
                 let view = store.snapshot().unwrap();
                 assert_eq!(view.mark, store.mark());
                 let mut rows = view.rows.into_scan().unwrap();
@@ -328,8 +331,8 @@ fn run(steps: Vec<Step>) {
         assert_eq!(store.due_by(Time(u64::MAX)), first.into_iter().chain(audit::cluster_due(plain.globals())).min());
     }
     place.set_full(false);
-    store.flush_or_put_off().unwrap();
-    assert!(!store.is_put_off() && store.is_flushed());
+    store.flush_or_defer().unwrap();
+    assert!(!store.is_flush_deferred() && store.is_flushed());
     let dump: Vec<(Bytes, Bytes)> = plain.dump().into_iter().map(|(key, value)| (key.into(), value)).collect();
     assert_eq!(rows(&*engine(&store)), dump, "R10: the same log, the same bytes");
     check(dump).unwrap();
@@ -367,18 +370,18 @@ fn an_engine_that_stopped_while_the_disk_was_full_is_replaced_however_late_it_sa
     let mark = Mark { index: 1, term: 1, node: 1, membership: Bytes::from_static(b"members") };
     store.apply(mark, Some(&opening()));
     place.set_full(true);
-    assert!(store.room_for.get().unwrap().space.look());
+    assert!(store.space_guard.get().unwrap().space.look());
     first.is_spent.store(true, Ordering::Relaxed);
     place.set_full(false);
-    store.flush_or_put_off().unwrap();
-    assert!(store.is_put_off(), "it has said that it stopped");
-    store.flush_or_put_off().unwrap();
-    assert!(!store.is_put_off() && store.is_flushed());
+    store.flush_or_defer().unwrap();
+    assert!(store.is_flush_deferred(), "it has said that it stopped");
+    store.flush_or_defer().unwrap();
+    assert!(!store.is_flush_deferred() && store.is_flushed());
     // The next one has met no full disk: what stops it is something else.
     place.engines.is_full.store(true, Ordering::Relaxed);
     let mark = Mark { index: 2, term: 1, node: 1, membership: Bytes::from_static(b"members") };
     store.apply(mark, None);
-    assert!(store.flush_or_put_off().is_err());
+    assert!(store.flush_or_defer().is_err());
 }
 
 /// sled can't be read any more once a write has failed: so nothing is tried without the room that the engine asks for.
@@ -391,15 +394,15 @@ fn an_engine_gets_the_room_that_it_asks_for_or_is_not_written() {
     // Above the reserve, and no write would succeed.
     place.engines.is_full.store(true, Ordering::Relaxed);
     place.disk.set_capacity(Some(9_000));
-    store.flush_or_put_off().unwrap();
-    assert!(store.is_put_off() && !engine.is_spent.load(Ordering::Relaxed));
+    store.flush_or_defer().unwrap();
+    assert!(store.is_flush_deferred() && !engine.is_spent.load(Ordering::Relaxed));
     let Err(refused) = store.snapshot() else { panic!("a snapshot begins with a flush") };
-    assert!(is_full(&refused) && store.write_anew(&*place.engines).is_err_and(|error| is_full(&error)));
+    assert!(is_full(&refused) && store.rewrite(&*place.engines).is_err_and(|error| is_full(&error)));
     assert!(!engine.is_spent.load(Ordering::Relaxed));
     place.engines.is_full.store(false, Ordering::Relaxed);
     place.disk.set_capacity(Some(11_000));
-    store.flush_or_put_off().unwrap();
-    assert!(!store.is_put_off() && store.is_flushed());
+    store.flush_or_defer().unwrap();
+    assert!(!store.is_flush_deferred() && store.is_flushed());
 }
 
 #[test]
@@ -409,12 +412,12 @@ fn a_spent_engine_that_can_not_be_read_is_the_end() {
     let store = place.store(engine.clone());
     store.apply(Mark { index: 1, term: 1, node: 1, membership: Bytes::from_static(b"members") }, Some(&opening()));
     place.set_full(true);
-    store.flush_or_put_off().unwrap();
+    store.flush_or_defer().unwrap();
     engine.is_unreadable.store(true, Ordering::Relaxed);
-    store.flush_or_put_off().unwrap();
-    assert!(store.is_put_off() && engine.is_spent.load(Ordering::Relaxed));
+    store.flush_or_defer().unwrap();
+    assert!(store.is_flush_deferred() && engine.is_spent.load(Ordering::Relaxed));
     place.set_full(false);
-    assert!(store.flush_or_put_off().is_err());
+    assert!(store.flush_or_defer().is_err());
 }
 
 /// A claim of a record, as a process that begins at once sends it.
@@ -551,14 +554,14 @@ async fn what_is_decided_waits_for_the_store_unless_the_disk_is_full() {
         store.inner.write().overlay.active.bytes += limits::OVERLAY_BYTES_MAX;
     };
     fill(1);
-    assert!(store.room_for_decided().now_or_never().is_none());
-    store.flush_or_put_off().unwrap();
-    assert!(store.room_for_decided().now_or_never().is_some());
+    assert!(store.wait_for_overlay_room().now_or_never().is_none());
+    store.flush_or_defer().unwrap();
+    assert!(store.wait_for_overlay_room().now_or_never().is_some());
     fill(2);
     place.disk.set_capacity(Some(400));
-    store.flush_or_put_off().unwrap();
-    assert!(store.is_put_off() && !store.has_room());
-    assert!(store.room_for_decided().now_or_never().is_some());
+    store.flush_or_defer().unwrap();
+    assert!(store.is_flush_deferred() && !store.has_room());
+    assert!(store.wait_for_overlay_room().now_or_never().is_some());
 }
 
 #[test]
@@ -569,26 +572,26 @@ fn a_full_disk_puts_flushes_off_and_a_spent_engine_is_replaced() {
         store.apply(Mark { index, term: 1, node: 1, membership: Bytes::from_static(b"members") }, Some(entry));
     };
     apply(1, &opening());
-    store.flush_or_put_off().unwrap();
+    store.flush_or_defer().unwrap();
     // So little is free that nothing is tried.
     place.disk.set_capacity(Some(400));
     apply(2, &Entry { time: Time(2_000_000), commands: vec![Arc::new(claim_of(record(1), 1, Some(1000)))] });
-    store.flush_or_put_off().unwrap();
-    assert!(store.is_put_off() && store.flush().is_ok(), "the engine has not met the full disk");
+    store.flush_or_defer().unwrap();
+    assert!(store.is_flush_deferred() && store.flush().is_ok(), "the engine has not met the full disk");
     // It meets it, and what comes meanwhile is kept.
     place.set_full(true);
     for index in 3..6u64 {
         let claim = claim_of(record(index as u8), 1, Some(1000));
         apply(index, &Entry { time: Time(2_000_000 + index), commands: vec![Arc::new(claim)] });
-        store.flush_or_put_off().unwrap();
-        assert!(store.is_put_off() && !store.is_flushed());
+        store.flush_or_defer().unwrap();
+        assert!(store.is_flush_deferred() && !store.is_flushed());
     }
     assert!(store.flush().is_err() && store.snapshot().is_err());
     assert!(store.read().load(&record(1)).is_some() && store.read().load(&record(5)).is_some());
     let made = place.engines.made.load(Ordering::Relaxed);
     place.set_full(false);
-    store.flush_or_put_off().unwrap();
-    assert!(!store.is_put_off() && store.is_flushed());
+    store.flush_or_defer().unwrap();
+    assert!(!store.is_flush_deferred() && store.is_flushed());
     assert_eq!(place.engines.made.load(Ordering::Relaxed), made + 1);
     let found = Records::open(engine(&store)).unwrap();
     assert_eq!(found.mark().index, 5);

@@ -18,14 +18,14 @@ use crate::{
 };
 
 /// Why no fresh engine took the place of a spent one.
-pub(super) enum Unrenewed {
+pub(super) enum RewriteError {
     /// The spent one can't be read: final. The next start builds it again.
     Spent(StoreError),
     /// The fresh one can't be written: it may be, once there is more room.
     Fresh(StoreError),
 }
 
-impl Unrenewed {
+impl RewriteError {
     fn fresh(error: EngineError) -> Self {
         Self::Fresh(error.into())
     }
@@ -38,26 +38,26 @@ impl Unrenewed {
 }
 
 /// The room that there must be, and where an engine comes from that takes the place of a spent one.
-pub(super) struct RoomFor {
+pub(super) struct SpaceGuard {
     pub(super) space: Arc<Space>,
     engines: Arc<dyn OpenEngine>,
 }
 
 impl Records {
     /// From now on flushes are put off while the disk has no room for them. Only the first call counts.
-    pub fn mind_room(&self, space: Arc<Space>, engines: Arc<dyn OpenEngine>) {
-        let _ = self.room_for.set(RoomFor { space, engines });
+    pub fn defer_flushes_when_full(&self, space: Arc<Space>, engines: Arc<dyn OpenEngine>) {
+        let _ = self.space_guard.set(SpaceGuard { space, engines });
     }
 
     /// Whether changes are kept in memory alone because the disk has no room.
-    pub fn is_put_off(&self) -> bool {
-        self.is_put_off.load(Ordering::Relaxed)
+    pub fn is_flush_deferred(&self) -> bool {
+        self.is_flush_deferred.load(Ordering::Relaxed)
     }
 
     /// Waits until the overlay takes more of what is decided. Not while the disk has no room for the store: then the overlay has
     /// to take it all the same.
-    pub async fn room_for_decided(&self) {
-        while !self.has_room() && !self.is_put_off() {
+    pub async fn wait_for_overlay_room(&self) {
+        while !self.has_room() && !self.is_flush_deferred() {
             let look = Duration::from_millis(limits::SPACE_LOOK_MS);
             let _ = tokio::time::timeout(look, self.room()).await;
         }
@@ -66,54 +66,55 @@ impl Records {
     /// Whether an error of this store came of a full disk: because it says so, or because the disk is full, or was since the
     /// engine came into use. Engines don't always tell why they have stopped, and those that write in the background don't tell
     /// when.
-    pub fn is_for_room(&self, error: &(dyn std::error::Error + 'static)) -> bool {
-        let of_room = |of: &RoomFor| is_full(error) || of.space.look() || of.space.was_short() || self.is_put_off();
-        self.room_for.get().is_some_and(of_room)
+    pub fn is_disk_full_error(&self, error: &(dyn std::error::Error + 'static)) -> bool {
+        let of_room =
+            |of: &SpaceGuard| is_full(error) || of.space.look() || of.space.was_short() || self.is_flush_deferred();
+        self.space_guard.get().is_some_and(of_room)
     }
 
     pub(super) fn is_flushed(&self) -> bool {
         self.unfinished.lock().is_none() && self.inner.read().overlay.active.is_empty()
     }
 
-    pub(super) fn forget_put_off(&self) {
+    pub(super) fn clear_deferred_flush(&self) {
         *self.unfinished.lock() = None;
         self.is_spent.store(false, Ordering::Relaxed);
-        self.is_put_off.store(false, Ordering::Relaxed);
+        self.is_flush_deferred.store(false, Ordering::Relaxed);
     }
 
     /// Flushes, if the disk has room.
     ///
     /// # Errors
     /// When the engine can't be written for another reason: final.
-    pub(super) fn flush_or_put_off(&self) -> Result<(), StoreError> {
-        let Some(of) = self.room_for.get() else { return self.flush() };
+    pub(super) fn flush_or_defer(&self) -> Result<(), StoreError> {
+        let Some(of) = self.space_guard.get() else { return self.flush() };
         if !of.space.fits(self.room_to_flush()) {
-            self.put_off();
+            self.defer_flush();
             return Ok(());
         }
         if self.is_spent.load(Ordering::Relaxed) {
             match self.renew(&*of.engines) {
                 Ok(()) => of.space.forget(),
                 // Where there is little room, building it again after a restart would fail too.
-                Err(Unrenewed::Spent(error)) if !of.space.is_short() => return Err(error),
-                Err(Unrenewed::Spent(error) | Unrenewed::Fresh(error)) => {
+                Err(RewriteError::Spent(error)) if !of.space.is_short() => return Err(error),
+                Err(RewriteError::Spent(error) | RewriteError::Fresh(error)) => {
                     tracing::warn!(%error, "could not rewrite the store yet; retrying");
-                    self.put_off();
+                    self.defer_flush();
                     return Ok(());
                 }
             }
         }
         match self.flush() {
             Ok(()) => {
-                if self.is_put_off.swap(false, Ordering::Relaxed) {
+                if self.is_flush_deferred.swap(false, Ordering::Relaxed) {
                     tracing::info!("disk space is available again; store writes resume");
                 }
                 Ok(())
             }
-            Err(error) if self.is_for_room(&error) => {
+            Err(error) if self.is_disk_full_error(&error) => {
                 tracing::warn!(%error, "a store write failed because the disk is full");
                 self.is_spent.store(true, Ordering::Relaxed);
-                self.put_off();
+                self.defer_flush();
                 Ok(())
             }
             Err(error) => Err(error),
@@ -127,8 +128,8 @@ impl Records {
         inner.overlay.engine.room_for((inner.overlay.active.bytes + flushing) as u64)
     }
 
-    fn put_off(&self) {
-        if !self.is_put_off.swap(true, Ordering::Relaxed) {
+    fn defer_flush(&self) {
+        if !self.is_flush_deferred.swap(true, Ordering::Relaxed) {
             tracing::error!("not enough disk space for the store; keeping changes in memory and in the log");
         }
     }
@@ -137,10 +138,10 @@ impl Records {
     ///
     /// # Errors
     /// Where there is none.
-    pub(super) fn have_room(&self) -> Result<(), StoreError> {
-        match self.room_for.get() {
+    pub(super) fn check_space(&self) -> Result<(), StoreError> {
+        match self.space_guard.get() {
             Some(of) if !self.is_flushed() && !of.space.fits(self.room_to_flush()) => {
-                self.put_off();
+                self.defer_flush();
                 Err(StoreError::NoRoom(io::ErrorKind::StorageFull.into()))
             }
             _ => Ok(()),
@@ -148,16 +149,16 @@ impl Records {
     }
 
     /// Has a fresh engine, with the rows of the spent one, take its place.
-    pub(super) fn renew(&self, engines: &dyn OpenEngine) -> Result<(), Unrenewed> {
+    pub(super) fn renew(&self, engines: &dyn OpenEngine) -> Result<(), RewriteError> {
         let _boundary = self.boundary.lock();
         let spent = Arc::clone(&self.inner.read().overlay.engine);
-        let fresh = engines.fresh().map_err(Unrenewed::fresh)?;
+        let fresh = engines.fresh().map_err(RewriteError::fresh)?;
         let mut is_read = true;
         let rows = spent.snapshot().and_then(EngineSnapshot::into_scan).inspect_err(|_| is_read = false);
         let copied = rows.and_then(|rows| load(&*fresh, &mut rows.inspect(|row| is_read &= row.is_ok())));
         if let Err(error) = copied.and_then(|()| engines.adopt()) {
             fresh.retire();
-            return Err(if is_read { Unrenewed::fresh(error) } else { Unrenewed::Spent(error.into()) });
+            return Err(if is_read { RewriteError::fresh(error) } else { RewriteError::Spent(error.into()) });
         }
         self.inner.write().overlay.engine = fresh;
         spent.retire();

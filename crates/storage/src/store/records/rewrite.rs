@@ -7,7 +7,7 @@ use std::{
 
 use tokio::sync::oneshot;
 
-use super::{OpenEngine, Records, StoreError, put_off::Unrenewed};
+use super::{OpenEngine, Records, StoreError, deferred_flush::RewriteError};
 
 impl Records {
     /// Has a fresh engine take the place of the present one, with its rows and nothing else: engines keep what was deleted, and
@@ -15,10 +15,10 @@ impl Records {
     ///
     /// # Errors
     /// When the disk has no room, or an engine can't be made, read or written; the present one is then as it was, but for a write that failed: final.
-    pub fn write_anew(&self, engines: &dyn OpenEngine) -> Result<(), StoreError> {
-        self.have_room()?;
+    pub fn rewrite(&self, engines: &dyn OpenEngine) -> Result<(), StoreError> {
+        self.check_space()?;
         self.flush()?;
-        self.renew(engines).map_err(Unrenewed::into_error)
+        self.renew(engines).map_err(RewriteError::into_error)
     }
 
     /// Removes flushed deletions and overwritten values from the store's files. If that goes on in the background, returns
@@ -28,12 +28,12 @@ impl Records {
     /// The disk has no space for a second copy, or making it failed. The store is then unchanged.
     pub fn compact(&self, engines: &dyn OpenEngine) -> Result<Option<oneshot::Receiver<()>>, StoreError> {
         let bytes = self.disk_bytes()?;
-        if self.room_for.get().is_some_and(|room| !room.space.fits(bytes + bytes / 2)) {
+        if self.space_guard.get().is_some_and(|room| !room.space.fits(bytes + bytes / 2)) {
             return Err(StoreError::NoRoom(io::ErrorKind::StorageFull.into()));
         }
         let engine = Arc::clone(&self.read().engine);
         match engine.compact() {
-            None => self.renew(engines).map(|()| None).map_err(Unrenewed::into_error),
+            None => self.renew(engines).map(|()| None).map_err(RewriteError::into_error),
             started => Ok(started),
         }
     }

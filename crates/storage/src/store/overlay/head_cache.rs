@@ -18,7 +18,7 @@ type Found = Option<Arc<Head>>;
 
 /// Empty until something is remembered.
 #[derive(Default)]
-pub(super) struct Looked {
+pub(super) struct HeadCache {
     places: Vec<Option<(RecordRef, Found)>>,
     wide: VecDeque<(RecordRef, Arc<Head>)>,
 }
@@ -28,7 +28,7 @@ fn place(record: &RecordRef) -> usize {
     u128::from_le_bytes(record.record.0) as usize % limits::OVERLAY_LOOKED_MAX
 }
 
-impl Looked {
+impl HeadCache {
     pub(crate) fn get(&self, record: &RecordRef) -> Option<Found> {
         if let Some((_, head)) = self.wide.iter().find(|(of, _)| of == record) {
             return Some(Some(head.clone()));
@@ -77,11 +77,11 @@ mod tests {
             operation: hash,
             record: hash,
         });
-        let mut looked = Looked::default();
-        looked.remember(&one, &None);
-        looked.forget(&other);
-        assert!(looked.get(&one).is_some() && looked.get(&other).is_none());
-        looked.forget(&one);
-        assert!(looked.get(&one).is_none());
+        let mut head_cache = HeadCache::default();
+        head_cache.remember(&one, &None);
+        head_cache.forget(&other);
+        assert!(head_cache.get(&one).is_some() && head_cache.get(&other).is_none());
+        head_cache.forget(&one);
+        assert!(head_cache.get(&one).is_none());
     }
 }
