@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import console
 import semel
 
-GUIDE = (console.ROOT / "docs/guides/durable-functions.md").read_text("utf-8")
+GUIDE = (console.ROOT / "docs/guides/concurrent-steps.md").read_text("utf-8")
 
 
 class SideBySide(unittest.TestCase):
