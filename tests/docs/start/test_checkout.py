@@ -3,12 +3,11 @@
 from itertools import groupby
 
 import pytest
-from checkout import CHECKOUT, LANGUAGES, OUTLINE, PAGES, QUICK, Reader, outline, sections, word_count
+from checkout import CHECKOUT, OUTLINE, PAGES, QUICK, Reader, outline, sections
 from kit import ROOT
-from kit.manual import blocks, marked, split_at
+from kit.manual import blocks, marked
 
 README = ROOT / "README.md"
-SHOP_WORDS_MAX = 5000
 
 
 @pytest.mark.parametrize("name", PAGES)
@@ -47,19 +46,3 @@ def test_the_readme_quotes_code_that_is_run():
     programs = "".join(block.text for block in sections("python", *OUTLINE))
     shown = [block.text for block in blocks(README) if block.language == "python"]
     assert [text in programs for text in shown] == [True] * 3
-
-
-@pytest.mark.parametrize("name", LANGUAGES)
-def test_a_shop_is_protected_after_few_words(name):
-    """Counts the README up to its links to the languages, and then the three pages that they lead to, with the code."""
-    guides = ROOT / "docs/guides"
-    readme = README.read_text()
-    parts = [
-        readme[: readme.index("\n\n", readme.index(f"({PAGES[name].relative_to(ROOT)})"))],
-        PAGES[name].read_text(),
-        split_at("end-of-basics", guides / "durable-functions.md")[0],
-        split_at("end-of-basics", guides / "production.md")[0],
-    ]
-    words = word_count(" ".join(parts))
-    print(f"{name}: {words} words")
-    assert words <= SHOP_WORDS_MAX

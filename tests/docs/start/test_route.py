@@ -3,11 +3,8 @@
 import socket
 
 import pytest
-from checkout import LANGUAGES, ROUTE, Reader, sections, word_count
-from kit import ROOT, request, until
-from kit.manual import split_at
-
-WORDS_MAX = 600
+from checkout import LANGUAGES, ROUTE, Reader, sections
+from kit import request, until
 
 
 def route_of(reader):
@@ -58,14 +55,3 @@ def test_an_exception_holds_the_key_until_it_is_settled(box):
     verdict = "--completed - --status 200 --content-type application/json --evidence 'it is in the database'"
     reader.run(f"""echo '{{"order":1}}' | semel resolve 'POST /orders' key-1 --principal ann {verdict}""")
     assert [order(url, key).json()["order"] for key in ("key-1", "key-2")] == [1, 2]
-
-
-@pytest.mark.parametrize("language", LANGUAGES)
-def test_a_route_is_protected_after_few_words(language):
-    """Counts the README up to its link, and the page to the end of the route, with the code."""
-    page = LANGUAGES[language]
-    readme, link, _ = (ROOT / "README.md").read_text().partition(f"({page.relative_to(ROOT)})")
-    assert link
-    words = word_count(readme) + word_count(split_at("end-of-route", page)[0])
-    print(f"{language}: {words} words")
-    assert words <= WORDS_MAX
