@@ -1,4 +1,4 @@
-"""Checks a release's files, installs them into the local Maven repository, and tries the README's examples with them.
+"""Checks a release's files, installs them into the local Maven repository, and tries the manual's examples with them.
 
 The complete programs run against a real node (SEMEL_BIN); the fragments are compiled.
 """
@@ -18,6 +18,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests"))
 from kit import Sandbox, request, start_dev
 
 HERE = Path(__file__).resolve().parent
+PAGES = (HERE / "README.md", HERE.parents[1] / "docs/reference/java.md")
 JVM_OPTIONS = (HERE / ".mvn/jvm.config").read_text()
 MODULES = {"semel-client", "semel-junit", "semel-servlet", "semel-spring-boot-starter"}
 
@@ -38,6 +39,7 @@ LIBRARIES = """
   <dependency><groupId>org.springframework.kafka</groupId><artifactId>spring-kafka</artifactId></dependency>
   <dependency><groupId>org.junit.jupiter</groupId><artifactId>junit-jupiter-api</artifactId></dependency>"""
 FRAGMENTS = """
+import com.fasterxml.jackson.core.type.TypeReference;
 import dev.semel.*;
 import dev.semel.exception.*;
 import dev.semel.junit.*;
@@ -58,21 +60,31 @@ class Fragments {
     record Order(String id) {}
     interface Provider { String charge(Order order, String key); Optional<String> findCharge(String key); }
     interface Message { void ack(); void nakWithDelay(Duration delay); void term(); }
-    interface Repository { Order save(Order order); }
+    interface Repository { Order save(Order order); List<Order> findBy(String customer); }
+    interface Invoices { String send(long order); }
+    record User(long id) {}
+    interface Users { List<User> subscribers(); }
+    interface Quota { boolean isUsedUp(); }
+    interface Mailer { void send(User user, long issue); }
+    Invoices invoices;
+    Users users;
+    Quota quota;
+    Mailer mailer;
+    DurableFunctions functions;
     Repository repository;
     Provider provider;
     JdbcReceipts receipts;
     %s
 
     void all(SemelClient semel, jakarta.servlet.ServletContext servletContext, javax.sql.DataSource dataSource,
-            Order order, List<Order> orders, Message message, String key, Object user) throws Exception {
+            Order order, List<Order> orders, Message message) throws Exception {
         %s
     }
 }"""
 
 
 def blocks(language: str) -> list[str]:
-    return re.findall(rf"```{language}\n(.*?)```", (HERE / "README.md").read_text(), re.DOTALL)
+    return re.findall(rf"```{language}\n(.*?)```", "".join(page.read_text() for page in PAGES), re.DOTALL)
 
 
 def maven(directory: Path, *arguments: str) -> None:
@@ -143,7 +155,7 @@ def main(root: Path) -> None:
         assert first.json() == retry.json() == {"order": 1}, (first, retry)
         assert retry.headers["Idempotent-Replayed"] == "true"
         assert '"status":"UP"' in request(f"{url}/actuator/health/semel").text
-    print("java: the README's examples work with the installed jars")
+    print("java: the manual's examples work with the installed jars")
 
 
 if __name__ == "__main__":

@@ -47,7 +47,8 @@ class Manual(unittest.TestCase):
 
     def test_rust_code_is_an_excerpt_of_a_doc_test(self) -> None:
         # The tests in start/ build the blocks that a reader saves as files.
-        text = re.sub(r"<!-- test: [^\n]*\n```rust\n.*?\n```", "", (DOCS / "rust.md").read_text("utf-8"), flags=re.S)
+        text = "".join((DOCS / page).read_text("utf-8") for page in ("rust.md", "reference/rust.md"))
+        text = re.sub(r"<!-- test: [^\n]*\n```rust\n.*?\n```", "", text, flags=re.S)
         blocks = re.findall(r"^(?:<!-- excerpt: (\S+) -->\n)?```rust\n(.*?)^```$", text, re.M | re.S)
         self.assertTrue(blocks)
         for source, code in blocks:

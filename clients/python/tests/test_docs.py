@@ -1,4 +1,4 @@
-"""The README's examples run as written, and its Flask route works. tests/docs/start runs those that are files."""
+"""The examples in docs/reference/python.md run as written, and its Flask route works."""
 
 import os
 import subprocess

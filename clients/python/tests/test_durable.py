@@ -34,6 +34,7 @@ from .effects import Effects
 from .node import until
 from .shops import engine_url
 from .support import CALLERS, PACKAGE, must_not_run, raising
+from .test_readme import REFERENCE
 
 ANN = {"key": "k", "principal": "ann"}
 INSERT = "INSERT INTO orders VALUES ('tea')"
@@ -385,7 +386,7 @@ def test_catching_the_use_of_a_missing_result_starts_no_fallback(client):
 
 def test_an_async_function_labels_without_await(client):
     async def run():
-        example = re.search(r"```py\n(async def welcome.*?)```", (PACKAGE / "README.md").read_text("utf-8"), re.S)
+        example = re.search(r"```py\n(async def welcome.*?)```", REFERENCE, re.S)
         names = {"semel": semel, "send_mail": asyncio.Queue().put}
         exec(example[1], names)
         await semel.AsyncClient(client).durable("welcome")(names["welcome"])("ann", **ANN)

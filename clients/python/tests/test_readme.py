@@ -1,4 +1,4 @@
-"""The README's examples that need no framework are run."""
+"""The examples in docs/reference/python.md that need no framework are run."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from unittest import mock
 
 from .node import WithNode
 
-README = (Path(__file__).resolve().parents[1] / "README.md").read_text("utf-8")
-#: All but the blocks with a marker, which tests/docs/start runs.
-EXAMPLES = re.findall(r"(?<!-->)\n```python\n(.*?)^```", README, re.S | re.M)
+REFERENCE = (Path(__file__).resolve().parents[3] / "docs/reference/python.md").read_text("utf-8")
+#: tests/docs/start runs the blocks of the README.
+EXAMPLES = re.findall(r"\n```python\n(.*?)^```", REFERENCE, re.S | re.M)
 
 
 class Readme(WithNode):
     def test_the_examples(self) -> None:
         # `check-package` runs this without any framework. test_docs.py runs the other examples too.
         blocks = [code for code in EXAMPLES if not re.search(r"django|flask", code)]
-        self.assertEqual(len(blocks), 3)
+        self.assertEqual(len(blocks), 9)
         directory = tempfile.TemporaryDirectory()
         self.addCleanup(directory.cleanup)
         self.addCleanup(os.chdir, os.getcwd())
@@ -28,7 +28,7 @@ class Readme(WithNode):
         names: dict = {}
         with mock.patch.dict(os.environ, SEMEL_ENDPOINT=self.node.endpoint):
             for code in blocks:
-                exec(compile(code, "README.md", "exec"), names)
+                exec(compile(code, "python.md", "exec"), names)
         names["client"].close()
 
     def test_every_exception_is_in_the_table(self) -> None:
@@ -38,7 +38,7 @@ class Readme(WithNode):
             kind = getattr(semel, name)
             if isinstance(kind, type) and issubclass(kind, semel.SemelError) and kind is not semel.SemelError:
                 if name not in ("ConfigurationError", "ProtocolError", "NoEffect"):
-                    self.assertIn(f"`{name}`", README)
+                    self.assertIn(f"`{name}`", REFERENCE)
 
 
 if __name__ == "__main__":

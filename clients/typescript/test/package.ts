@@ -12,8 +12,9 @@ const project = dirname(tarball);
 const read = (path: string) => readFileSync(join(ROOT, path), 'utf8');
 const manifest = JSON.parse(read('clients/typescript/package.json'));
 const page = read('clients/typescript/README.md');
+const manual = page + read('docs/reference/typescript.md');
 /** All but the blocks with a marker, which tests/docs/start runs. A `text` block next after one is its output. */
-const examples = [...page.matchAll(/(?<!-->)\n```ts\n(.*?)```(?:(?:(?!```).)*```text\n(.*?)```)?/gs)].map(
+const examples = [...manual.matchAll(/(?<!-->)\n```ts\n(.*?)```(?:(?:(?!```).)*```text\n(.*?)```)?/gs)].map(
   ([, code = '', output = '']) => ({ code, output }),
 );
 /** The example that runs before any framework is installed, and what its first run prints. */

@@ -11,8 +11,9 @@ import (
 	"github.com/semel-db/semel/clients/go/internal/test"
 )
 
-// optionalHeader completes the example that needs the optional modules.
-const optionalHeader = `package shop
+// referenceHeader completes the examples in docs/reference/go.md, and imports the optional modules.
+const referenceHeader = `package shop
+import ("context"; "encoding/json"; "fmt"; "iter"; "net/http"; "os"; "os/signal"; "time")
 import ("github.com/gin-gonic/gin"; "github.com/labstack/echo/v4")
 import semel "github.com/semel-db/semel/clients/go"
 import "github.com/semel-db/semel/clients/go/semelecho"
@@ -21,6 +22,8 @@ import _ "github.com/semel-db/semel/clients/go/semelgorm"
 import "github.com/semel-db/semel/clients/go/semelhttp"
 import _ "github.com/semel-db/semel/clients/go/semelotel"
 import _ "github.com/semel-db/semel/clients/go/semelpgx"
+import "github.com/semel-db/semel/clients/go/semelsql"
+func send(context.Context, string) error { return nil }
 `
 
 func TestPackage(t *testing.T) {
@@ -64,7 +67,11 @@ func TestPackage(t *testing.T) {
 	for _, name := range []string{"semelgin", "semelecho", "semelgorm", "semelotel", "semelpgx"} {
 		install += strings.ReplaceAll(fromCheckout, "clients/go", "clients/go/"+name)
 	}
-	write(filepath.Join(project, "snippets.go"), optionalHeader+example("(func withGin.*?)```"))
+	snippets := referenceHeader
+	for _, block := range regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(read("../../docs/reference/go.md"), -1) {
+		snippets += block[1]
+	}
+	write(filepath.Join(project, "snippets.go"), snippets)
 	shell := exec.Command("sh", "-ec", "go mod init shop\ngo mod edit -go=1.27\n"+install+"go build -mod=mod .")
 	shell.Dir, shell.Stderr, shell.Env = project, t.Output(), append(os.Environ(), "REPO="+test.Root())
 	test.NoError(t, shell.Run())
