@@ -122,7 +122,7 @@ def metric_rows(source: str, declarations: str) -> Iterator[str]:
 
 def metrics() -> str:
     page = heading("Metrics", "the `metrics!` declarations")
-    page += "[Monitoring](../operations/monitoring.md#prometheus-and-grafana) explains scraping and labels. Units are in the names.\n"
+    page += "[Monitoring](../operations/monitoring.md) explains scraping and labels. Units are in the names.\n"
     for title, path in METRIC_SOURCES.items():
         source = (ROOT / path).read_text("utf-8")
         body = source.partition("metrics! {\n")[2].partition("\n}\n")[0]
