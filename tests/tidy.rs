@@ -20,14 +20,14 @@ const IMPORTS_ONLY: &[(&str, &[&str])] = &[
     ("allocator", &["limits"]),
     ("clock", &["id"]),
     ("entropy", &["id"]),
-    ("disk", &["limits", "fatal", "work"]),
+    ("disk", &["limits", "fatal", "blocking_pool"]),
     ("fatal", &[]),
     ("connect", &[]),
     ("net", &["connect", "id", "limits"]),
-    ("kept", &[]),
+    ("memory_budget", &[]),
     ("traces", &["id"]),
-    ("unidle", &[]),
-    ("work", &["limits"]),
+    ("body_idle_timeout", &[]),
+    ("blocking_pool", &["limits"]),
     ("planted", &[]),
 ];
 

@@ -34,7 +34,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use rand::{RngExt, seq::IndexedRandom};
 use semel_client::Client;
-use semel_raft::RoleWord;
+use semel_raft::NodeRole;
 use semel_records::{
     codec::{
         keys::{META_GLOBALS, StoreKey},
@@ -575,7 +575,7 @@ impl<'a> Run<'a> {
         let applied = self.applied();
         let positions: Vec<_> = applied.iter().map(|(_, records)| records.figures().position).collect();
         let votes = |slot: &Rc<Slot>| {
-            slot.status().is_some_and(|status| matches!(status.role, RoleWord::Leader | RoleWord::Follower))
+            slot.status().is_some_and(|status| matches!(status.role, NodeRole::Leader | NodeRole::Follower))
         };
         let members: Vec<u64> = self.faults.members.ids().collect();
         positions.len() == members.len()

@@ -8,21 +8,17 @@ const PROXY_SERVER: &str = "authorize connect forward proxy resolvers serving sh
 /// A public path, the module path that its events carry, and the children to which that applies.
 const MODULES: &[(&str, &str, &str)] = &[
     ("semel", "semel_api", "auth console http rpc service"),
-    ("semel", "semel_runtime", "fatal kept metrics net tls traces work"),
+    ("semel", "semel_runtime", "fatal metrics net tls traces"),
     ("semel", "semel_storage", "backup disk seal store wal"),
     ("semel::door", "semel_proxy::engine", PROXY_ENGINE),
     ("semel::door", "semel_proxy::server", PROXY_SERVER),
     ("semel::proxy", "semel_proxy::engine", PROXY_ENGINE),
     ("semel::proxy", "semel_proxy::server", PROXY_SERVER),
     ("semel::raft", "semel_raft::storage", "log_store replay restore state_machine"),
-    ("semel::raft", "semel_raft::transport", "confirmed network peer roster"),
-    ("semel::raft", "semel_raft::pipeline", "barrier cluster_time forward leadership propose room"),
+    ("semel::raft", "semel_raft::transport", "confirmed network peer"),
+    ("semel::raft", "semel_raft::pipeline", "barrier cluster_time forward leadership propose"),
     ("semel::raft", "semel_raft::running", "compaction membership scrub start"),
-    (
-        "semel::raft",
-        "semel_raft::cluster",
-        "erasing forming hello keeping membership moving promise damage restore vouch",
-    ),
+    ("semel::raft", "semel_raft::cluster", "membership promise damage restore"),
 ];
 
 /// A public path, and the module path of events that belong to it.
@@ -30,11 +26,22 @@ const RENAMED: &[(&str, &str)] = &[
     ("semel::archive", "semel_archive"),
     ("semel::config", "semel_node::config"),
     ("semel::node", "semel_node"),
+    ("semel::node::sealing", "semel_node::encryption"),
     ("semel::client", "semel_client"),
     ("semel::door", "semel_proxy"),
     ("semel::proxy", "semel_proxy"),
     ("semel::raft", "semel_raft"),
     ("semel::raft::peer", "semel_raft::server"),
+    ("semel::kept", "semel_runtime::memory_budget"),
+    ("semel::work", "semel_runtime::blocking_pool"),
+    ("semel::raft::vouch", "semel_raft::cluster::rejoin"),
+    ("semel::raft::hello", "semel_raft::cluster::status_poll"),
+    ("semel::raft::roster", "semel_raft::transport::peer_tracker"),
+    ("semel::raft::room", "semel_raft::pipeline::disk_guard"),
+    ("semel::raft::forming", "semel_raft::cluster::bootstrap"),
+    ("semel::raft::moving", "semel_raft::cluster::address_updates"),
+    ("semel::raft::keeping", "semel_raft::cluster::key_status"),
+    ("semel::raft::erasing", "semel_raft::cluster::key_erasure"),
     ("semel::http", "semel_runtime::listener"),
     ("semel::http::serve", "semel_runtime::listener"),
 ];
@@ -68,7 +75,7 @@ mod tests {
         tracing::subscriber::with_default(subscriber, || {
             [
                 enabled!(target: "semel_storage::wal::writer", Level::INFO),
-                enabled!(target: "semel_raft::cluster::vouch", Level::INFO),
+                enabled!(target: "semel_raft::cluster::rejoin", Level::INFO),
                 enabled!(target: "semel_proxy::engine::work", Level::INFO),
             ]
         })

@@ -17,8 +17,8 @@ use semel_core::{
 use semel_raft::{Addresses, Consensus, Inactive};
 use semel_records::{data::RingEntry, rules::State};
 use semel_runtime::{
+    blocking_pool,
     metrics::{Metrics, gauge_value},
-    work,
 };
 use semel_storage::{
     backup::ring::Ring,
@@ -322,7 +322,7 @@ fn restore_command(config: &Settings, members: &BTreeMap<NodeId, Addresses>) -> 
 pub async fn check_unused(config: Settings, members: &BTreeMap<NodeId, Addresses>) -> Result<(), Refusal> {
     let (url, restore) = (config.url.clone(), restore_command(&config, members));
     // The cluster that the URL holds, and whether the URL is known to be the backup's.
-    let found = work::run(move || {
+    let found = blocking_pool::run(move || {
         if let Some(keyring) = config.keyring_url.as_ref().filter(|url| creatable(url).is_none()) {
             Store::open(keyring, &config.s3)?.children()?;
         }

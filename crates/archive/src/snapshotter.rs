@@ -162,7 +162,7 @@ impl Snapshotter {
         // Requests have priority, unless the backup depends on this snapshot.
         let can_wait = session.state.lock().is_restorable;
         let free = consensus.disk_room().unwrap_or_default().free_bytes;
-        let uploaded = if can_wait { work_for(&consensus.records()).at_leisure(free, upload) } else { upload() };
+        let uploaded = if can_wait { work_for(&consensus.records()).run_throttled(free, upload) } else { upload() };
         // If this fails too, retention deletes the parts later.
         let bytes = uploaded.inspect_err(|_| drop(withdraw(&store).and_then(|()| store.delete_all())))?;
         if catalog.head.is_none() {

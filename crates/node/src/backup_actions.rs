@@ -12,7 +12,7 @@ use semel_core::{
 };
 use semel_raft::Consensus;
 use semel_records::{data::Standing, rules::State};
-use semel_runtime::work;
+use semel_runtime::blocking_pool;
 
 /// Records in progress that one drain request examines. Any beyond these count as owned.
 const EXAMINED_RECORDS_MAX: usize = 100_000;
@@ -53,7 +53,7 @@ impl Actions {
             }
         }
         let this = self.clone();
-        let done = work::run(move || this.perform(action)).await;
+        let done = blocking_pool::run(move || this.perform(action)).await;
         done.map_err(|_| Refusal::new(Code::Internal, "the request failed; see the node's log"))?
     }
 

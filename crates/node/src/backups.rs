@@ -36,7 +36,7 @@ use semel_records::{
     data::{Command, Deed, WritesEnded},
     rules::State,
 };
-use semel_runtime::{entropy, work};
+use semel_runtime::{blocking_pool, entropy};
 use semel_storage::{
     backup::{BackupError, Origin, manifest::time_text, ring::Ring, source, source::Written},
     disk::{Disk, DiskError, File, Mode},
@@ -194,7 +194,7 @@ impl Backups {
     fn unlink(&self, id: &str) {
         let (disk, path) = (Arc::clone(&self.disk), self.path(id));
         // Deleting a large file takes seconds.
-        work::start(move || match disk.remove(&path) {
+        blocking_pool::start(move || match disk.remove(&path) {
             Err(error) if !error.is_not_found() => tracing::warn!(%error, "a backup could not be removed"),
             _ => {}
         });
@@ -264,7 +264,7 @@ impl Backups {
         let wanted = self.consensus.records().mark().index;
         loop {
             let (this, path, done) = (Arc::clone(self), self.path(id), Arc::clone(done));
-            let tried = work::run(move || {
+            let tried = blocking_pool::run(move || {
                 this.disk.create_dir_all(&this.dir)?;
                 let view = this.consensus.records().snapshot()?;
                 if view.mark.index < wanted {
@@ -274,7 +274,7 @@ impl Backups {
                 let free = this.disk.free_bytes(&this.dir).unwrap_or(0);
                 let job = semel_raft::jobs(&this.consensus).start(Jobs::BACKUP);
                 snapshot::write::work_for(&this.consensus.records())
-                    .at_leisure(free, || job.run(|| source::write(&*this.disk, &path, view, tell)))
+                    .run_throttled(free, || job.run(|| source::write(&*this.disk, &path, view, tell)))
                     .map(Some)
             });
             match tried.await {
@@ -375,7 +375,7 @@ impl Backups {
         while offset < range.end {
             let bytes = (range.end - offset).min(limits::SNAPSHOT_PIECE_BYTES as u64);
             let (file, at) = (Arc::clone(file), offset);
-            let read = work::run(move || {
+            let read = blocking_pool::run(move || {
                 let mut piece = vec![0; bytes as usize];
                 file.read_exact_at(&mut piece, at).map(|()| Bytes::from(piece))
             });

@@ -45,7 +45,7 @@ pub(crate) async fn form(
     consensus: &Consensus,
     members: BTreeMap<NodeId, Addresses>,
     founding: &Founding,
-) -> Result<semel_raft::Forming, FormError> {
+) -> Result<semel_raft::Bootstrapped, FormError> {
     let secret = Key::generate();
     let ids = (LineageId(entropy::bytes()), ClusterId(entropy::bytes()));
     let init = Init {

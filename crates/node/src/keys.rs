@@ -12,7 +12,7 @@ use semel_core::{
     limits,
     refusal::{Code, Refusal},
 };
-use semel_raft::{Consensus, Keeping};
+use semel_raft::{Consensus, KeyStatus};
 use semel_records::{
     codec::{KeyTable, Logged},
     data::{Applied, Closing, Command, DataKeyAdded, KeyRotated, OuterKey, TenantClosed, TenantKeysDestroyed},
@@ -174,7 +174,7 @@ impl Keys {
 
     fn is_held_by_all(&self, outer: OuterKey) -> Result<(), Refusal> {
         let members = self.consensus.keeping();
-        let which = |is_so: &dyn Fn(&Keeping) -> bool| -> Vec<NodeId> {
+        let which = |is_so: &dyn Fn(&KeyStatus) -> bool| -> Vec<NodeId> {
             members.iter().filter(|member| is_so(member)).map(|member| member.node_id).collect()
         };
         let differs = which(&|member| member.keys.iter().any(|key| key.id == outer.id && key.check != outer.check));
@@ -288,7 +288,7 @@ impl Keys {
             return Err(never_opened());
         }
         let is_shredded = closing.is_none() && is_closed(&*state, tenant);
-        let standing = |member: &Keeping| match &closing {
+        let standing = |member: &KeyStatus| match &closing {
             // A restore has brought nothing of it but its end.
             None if is_shredded => Standing::Scrubbed,
             None => Standing::Open,
@@ -326,7 +326,7 @@ enum Standing {
 }
 
 impl Standing {
-    fn of(closing: &Closing, member: &Keeping) -> Self {
+    fn of(closing: &Closing, member: &KeyStatus) -> Self {
         let has = |reached: Position, wanted: Option<Position>| wanted.is_some_and(|wanted| reached >= wanted);
         if has(member.erased, closing.emptied) {
             Standing::Scrubbed
@@ -355,12 +355,12 @@ fn index(position: Position) -> Json {
     Json::String(position.to_string())
 }
 
-fn erased(member: &Keeping) -> Json {
+fn erased(member: &KeyStatus) -> Json {
     Json::object([("node_id", number(member.node_id)), ("position", index(member.erased))])
 }
 
 /// Every key that the cluster wants, or that a member has.
-fn outer_keys(table: &KeyTable, members: &[Keeping], wraps: impl Fn(u32) -> usize) -> Vec<Json> {
+fn outer_keys(table: &KeyTable, members: &[KeyStatus], wraps: impl Fn(u32) -> usize) -> Vec<Json> {
     let wanted: &[OuterKey] = table.sealing.as_ref().map_or(&[], |sealing| &sealing.keys);
     let mut known: BTreeMap<(u32, [u8; 8]), Vec<NodeId>> = BTreeMap::new();
     for key in wanted {

@@ -13,6 +13,7 @@ mod calls;
 mod claim_results;
 mod client_routes;
 pub mod config;
+mod encryption;
 mod founding;
 mod incidents;
 mod keeper;
@@ -26,7 +27,6 @@ mod quarantine_end;
 mod receipts;
 mod refusals;
 mod restores;
-mod sealing;
 mod secure;
 mod standing;
 mod start;
@@ -47,10 +47,10 @@ use semel_core::{id::NodeId, limits};
 use semel_raft::{Consensus, FormError, StartError, Status};
 use semel_records::data::FEATURE_LEVEL;
 use semel_runtime::{
+    blocking_pool::{self, DedicatedRuntime},
     clock::{Clock, SystemClock},
     net::{Net, TcpNet},
     tls::TlsError,
-    work::{self, Aside},
 };
 use semel_storage::{
     disk::{Disk, DiskError, Lock, OsDisk},
@@ -169,7 +169,7 @@ pub struct Node {
     backup: Option<ContinuousBackup>,
     secure: Arc<Secure>,
     /// Where the operators' port is served.
-    _aside: Aside,
+    _aside: DedicatedRuntime,
     // Given back last.
     _lock: Box<dyn Lock>,
 }
@@ -245,7 +245,7 @@ impl Node {
         self.secure.reload().await;
         let keys = Arc::clone(self.consensus.keys());
         // Where it doesn't end, the runtime does.
-        let _ = work::run(move || keys.read_again()).await;
+        let _ = blocking_pool::run(move || keys.read_again()).await;
     }
 
     /// Has the audit tell now who was turned away since the last minute.
@@ -296,7 +296,7 @@ pub fn start_with_public_console(config: Config) -> BoxFuture<'static, Result<No
 
 /// Returns the id of an encryption key if it turns out that the node should not have started without it.
 pub async fn missing_key(node: &Node) -> u32 {
-    sealing::missing_key(&node.consensus).await
+    encryption::missing_key(&node.consensus).await
 }
 
 /// Sets the node's zone and its preference for the leader's.

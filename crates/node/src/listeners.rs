@@ -6,8 +6,8 @@ use std::{net::SocketAddr, time::Duration};
 use semel_api::http::serve;
 use semel_core::limits;
 use semel_runtime::{
+    blocking_pool::DedicatedRuntime,
     net::{Listener, Net},
-    work::Aside,
 };
 
 use crate::{NodeError, config::Config};
@@ -36,7 +36,7 @@ impl Listeners {
     }
 
     /// Starts to accept connections, those of the admin port on the thread `aside`.
-    pub(crate) fn open(&self, aside: &Aside) -> Result<(), NodeError> {
+    pub(crate) fn open(&self, aside: &DedicatedRuntime) -> Result<(), NodeError> {
         self.clients.open()?;
         self.peers.open()?;
         let _entered = aside.enter();

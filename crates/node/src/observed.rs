@@ -16,7 +16,7 @@ use semel_api::{
     service::Calls,
 };
 use semel_core::{id::Time, json::Json, limits, refusal::Refusal};
-use semel_raft::{Consensus, MemberStanding, Status, Topology, members_with_other_secrets};
+use semel_raft::{Consensus, MembershipState, Status, Topology, members_with_other_secrets};
 use semel_records::{
     data::Deed,
     rules::{
@@ -26,8 +26,8 @@ use semel_records::{
     },
 };
 use semel_runtime::{
+    body_idle_timeout::IdleTimeoutBody,
     metrics::{OfMember, OfOperation, OfTenant, OfZone, export_failures, gauge_value},
-    unidle::Unidle,
 };
 use semel_storage::store::directory::EngineKind;
 use tokio::{runtime::Handle, task::JoinSet};
@@ -209,7 +209,7 @@ impl Observing {
             let of = OfMember::new(member.node_id);
             let is_reachable = member.told.as_ref().is_some_and(|told| told.is_reachable);
             metrics.member_reachable.get_or_create(&of).set(i64::from(is_reachable));
-            metrics.member_is_learner.get_or_create(&of).set(i64::from(member.standing == MemberStanding::Learner));
+            metrics.member_is_learner.get_or_create(&of).set(i64::from(member.standing == MembershipState::Learner));
             if let Some(lag) = standing::lag(status, member) {
                 metrics.member_lag.get_or_create(&of).set(gauge_value(lag));
             }
@@ -334,7 +334,7 @@ pub(super) fn answer(
     move |request, peer| {
         let (router, calls) = (router.clone(), Arc::clone(&calls));
         Box::pin(async move {
-            let mut request = Lingering::of(request).map(|body| Body::new(Unidle::new(body, body_idle)));
+            let mut request = Lingering::of(request).map(|body| Body::new(IdleTimeoutBody::new(body, body_idle)));
             request.extensions_mut().insert(peer);
             let mut response = match router.oneshot(request).await {
                 Ok(response) => response,

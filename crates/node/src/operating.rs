@@ -13,7 +13,7 @@ use semel_core::{
     limits,
     refusal::{Code, Refusal},
 };
-use semel_raft::{Addresses, Consensus, FormError, Forming, MemberStanding, RoleWord};
+use semel_raft::{Addresses, Bootstrapped, Consensus, FormError, MembershipState, NodeRole};
 
 use super::{
     backlog::examined_tenants,
@@ -73,7 +73,7 @@ impl Operating {
                 consensus.add(node, at.into(), by, at_most).await?;
                 // Of one that was added and promoted before, this is a repeat.
                 let members = consensus.status().members;
-                let votes = members.iter().any(|own| own.node_id == node && own.standing == MemberStanding::Voter);
+                let votes = members.iter().any(|own| own.node_id == node && own.standing == MembershipState::Voter);
                 Ok(is_now(node, if votes { "voter" } else { "learner" }))
             }
             Operation::Promote(node) => consensus.promote(node, by, at_most).await.map(|()| is_now(node, "voter")),
@@ -130,14 +130,14 @@ impl Operating {
         let members: BTreeMap<NodeId, Addresses> = nodes.into_iter().map(|(node, at)| (node, at.into())).collect();
         if wait && let Some(cluster_id) = self.consensus.existing_cluster(&members).await? {
             return match self.consensus.status().role {
-                RoleWord::WaitingForReplace => {
+                NodeRole::WaitingForReplace => {
                     Err(Refusal::new(Code::WrongState, FormError::WaitingForReplace.to_string()))
                 }
                 // The members have yet to contact it, to let it join or to tell it that its disk is missing.
-                RoleWord::Unformed => {
+                NodeRole::Unformed => {
                     Err(Refusal::new(Code::Unavailable, "the cluster exists, but this node is not in it"))
                 }
-                _ => Ok(initialized(Forming { cluster_id, created: false })),
+                _ => Ok(initialized(Bootstrapped { cluster_id, created: false })),
             };
         }
         if !self.consensus.has_log() {
@@ -216,7 +216,7 @@ pub(super) fn nodes_of(fields: &mut Fields) -> Result<BTreeMap<NodeId, Addresses
     Ok(founders(fields)?.into_iter().map(|(node, at)| (node, at.into())).collect())
 }
 
-fn initialized(Forming { cluster_id, created }: Forming) -> Json {
+fn initialized(Bootstrapped { cluster_id, created }: Bootstrapped) -> Json {
     Json::object([("cluster_id", cluster_id.to_string().as_str().into()), ("created", Json::Bool(created))])
 }
 

@@ -23,8 +23,9 @@ use semel_records::{
     rules::State,
 };
 use semel_runtime::{
+    blocking_pool,
     clock::{Clock, Monotonic},
-    entropy, work,
+    entropy,
 };
 use semel_storage::{
     backup::{
@@ -347,5 +348,5 @@ async fn next_piece(body: &mut Body) -> Result<Option<Bytes>, Refusal> {
 }
 
 async fn blocking<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> Result<T, Refusal> {
-    work::run(job).await.map_err(|_| Refusal::new(Code::Internal, "the restore failed"))
+    blocking_pool::run(job).await.map_err(|_| Refusal::new(Code::Internal, "the restore failed"))
 }

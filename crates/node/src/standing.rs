@@ -7,7 +7,7 @@ use semel_core::{
     json::Json,
     limits,
 };
-use semel_raft::{DiskRoom, MemberStanding, MemberStatus, RoleWord, Status, Topology};
+use semel_raft::{DiskSpace, MemberStatus, MembershipState, NodeRole, Status, Topology};
 use semel_records::{data::OuterKey, rules::restore::quarantine::Gap};
 use semel_storage::{progress::Progress, store::directory::EngineKind};
 
@@ -37,7 +37,7 @@ fn object(members: Vec<(&'static str, Json)>) -> Json {
 
 /// The entries that a member lacks of the leader's log: known to the leader alone.
 pub(super) fn lag(status: &Status, member: &MemberStatus) -> Option<u64> {
-    let leads = status.role == RoleWord::Leader;
+    let leads = status.role == NodeRole::Leader;
     leads.then(|| {
         let next = |index: Option<u64>| index.map_or(0, |index| index + 1);
         // A new leader has no acknowledgement from a member that is down.
@@ -51,12 +51,12 @@ fn member(status: &Status, member: &MemberStatus, whole: &Whole) -> Json {
     let (own_disk_bytes, own_room) = (whole.disk_bytes, whole.room);
     let has_diverged = whole.diverged.contains(&member.node_id);
     let is_self = member.node_id == status.node_id;
-    let leads = status.role == RoleWord::Leader;
+    let leads = status.role == NodeRole::Leader;
     let is_leader = status.leader_id == Some(member.node_id);
     let role = match member.standing {
-        MemberStanding::Voter if is_leader => "leader",
-        MemberStanding::Voter => "voter",
-        MemberStanding::Learner => "learner",
+        MembershipState::Voter if is_leader => "leader",
+        MembershipState::Voter => "voter",
+        MembershipState::Learner => "learner",
     };
     let told = member.told.as_ref();
     let is_reachable = is_self || told.is_some_and(|told| told.is_reachable);
@@ -69,7 +69,7 @@ fn member(status: &Status, member: &MemberStatus, whole: &Whole) -> Json {
     };
     let state = match lag {
         _ if has_diverged => "diverged",
-        _ if !is_reachable => member.instead.map_or("unreachable", RoleWord::as_str),
+        _ if !is_reachable => member.instead.map_or("unreachable", NodeRole::as_str),
         Some(lag) if lag > limits::PROMOTE_LAG_MAX => "catching_up",
         _ => "ok",
     };
@@ -110,7 +110,7 @@ pub(super) struct Whole {
     pub topology: Topology,
     pub kind: EngineKind,
     pub disk_bytes: u64,
-    pub room: Option<DiskRoom>,
+    pub room: Option<DiskSpace>,
     pub position: u64,
     pub records: u64,
     /// In thousandths, of a leader.

@@ -15,9 +15,9 @@ use semel_console::Console;
 use semel_core::{id::Position, limits};
 use semel_raft::{Addresses, Consensus, Inactive, Options, Rejoin, Wait};
 use semel_runtime::{
+    blocking_pool::{self, DedicatedRuntime},
     clock::Clock,
     metrics::Metrics,
-    work::{self, Aside},
 };
 use semel_storage::{
     disk::{Disk, Lock},
@@ -35,6 +35,7 @@ use crate::{
     backups::Backups,
     client_routes::{self, ConsolePorts},
     config::{Access, Config, Forming, StoreKind},
+    encryption,
     founding::form_alone,
     incidents,
     keeper::Keeper,
@@ -45,7 +46,6 @@ use crate::{
     operations::{self, Operations},
     refusals::RefusalsTold,
     restores::Restores,
-    sealing,
     secure::Secure,
     tokens::{StateTokens, publish_static},
 };
@@ -92,7 +92,7 @@ pub(crate) async fn assemble(config: Config, world: World, console_ports: Consol
     let (admin_routes, console) = parts.admin_routes(admin_listen, actions, &keeper);
 
     // The admin port has a thread of its own, so that it answers however many clients the node has.
-    let aside = Aside::begin("operators").map_err(NodeError::Thread)?;
+    let aside = DedicatedRuntime::begin("operators").map_err(NodeError::Thread)?;
     ports.open(&aside)?;
     let (stopping, _) = watch::channel(false);
     let listeners = vec![
@@ -113,7 +113,7 @@ pub(crate) async fn assemble(config: Config, world: World, console_ports: Consol
         tokio::spawn(incidents::log(consensus.clone(), Arc::clone(&calls))),
         tokio::spawn(observed::count_held_requests(consensus.clone(), Arc::clone(&calls))),
         tokio::spawn(refusals.clone().run()),
-        tokio::spawn(sealing::give_way_while_locked(consensus.clone())),
+        tokio::spawn(encryption::give_way_while_locked(consensus.clone())),
         tokio::spawn(keeper.keep()),
         tokio::spawn(consensus.serve_peers(peers, ended.subscribe())),
     ];
@@ -142,7 +142,7 @@ pub(crate) async fn assemble(config: Config, world: World, console_ports: Consol
 async fn keys(config: &Config, disk: &Arc<dyn Disk>) -> Result<Arc<Keychain>, NodeError> {
     let (source, disk, dir) = (config.seal.clone(), Arc::clone(disk), config.data_dir.clone());
     let read = move || Keychain::read(source, disk, dir);
-    Ok(Arc::new(work::run(read).await.expect("reading keys doesn't panic")?))
+    Ok(Arc::new(blocking_pool::run(read).await.expect("reading keys doesn't panic")?))
 }
 
 /// Takes the data directory. A process that was killed has it until its last call to the disk is over, which may be after

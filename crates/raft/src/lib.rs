@@ -68,7 +68,10 @@ use tokio::{
 
 use crate::{
     base::{blocking::blocking, codec::message::NodeState},
-    cluster::{damage, erasing, found::Found, handover, hello, moving, promise::Standing, shared::Shared},
+    cluster::{
+        address_updates, damage, data_dir::DataDir, handover, key_erasure, promise::JoinState, shared::Shared,
+        status_poll,
+    },
     pipeline::{
         leadership::Lead,
         propose::{Ticket, unavailable},
@@ -76,8 +79,8 @@ use crate::{
     running::Running,
     server::service::PeerService,
     transport::{
-        peer::member::Book,
-        roster::{Peers, Roster},
+        peer::member::PeerConnections,
+        peer_tracker::{PeerTracker, Peers},
     },
 };
 pub use crate::{
@@ -90,17 +93,17 @@ pub use crate::{
         types::{Member, StaticTokens},
     },
     cluster::{
+        bootstrap::Bootstrapped,
         committed::CommittedEntry,
-        forming::Forming,
         jobs::{job_progress, jobs},
-        keeping::Keeping,
+        key_status::KeyStatus,
+        rejoin::Rejoin,
         secrets::members_with_other_secrets,
         shared::Consensus,
-        status::{MemberStanding, MemberStatus, MemberTold, RoleWord, Status},
+        status::{MemberReport, MemberStatus, MembershipState, NodeRole, Status},
         topology::Topology,
-        vouch::Rejoin,
     },
-    pipeline::room::DiskRoom,
+    pipeline::disk_guard::DiskSpace,
     running::{scrub::ScrubFigures, start::Options},
     storage::replay,
 };
@@ -124,18 +127,18 @@ impl Consensus {
         // A restore that was broken off leaves nothing that a node in no cluster may hold.
         let (disk, dir) = (Arc::clone(&options.disk), options.dir.clone());
         blocking(move || restore::clear(&*disk, &dir)).await?;
-        let book = Book::new(Arc::clone(&options.net), options.known.clone());
-        let roster = Roster::new(Arc::clone(&options.clock));
-        let peers = Arc::new(Peers::new(book, roster, options.feature_level));
+        let book = PeerConnections::new(Arc::clone(&options.net), options.known.clone());
+        let tracker = PeerTracker::new(Arc::clone(&options.clock));
+        let peers = Arc::new(Peers::new(book, tracker, options.feature_level));
         let found = options.found(&peers).await?;
-        let Found { records, promise, running, unvouched } = found;
-        let (waiting, unvouched) = unvouched.unzip();
+        let DataDir { records, promise, running, rejoining } = found;
+        let (waiting, rejoining) = rejoining.unzip();
         let shared = Arc::new(Shared {
             options,
             records,
             running: ArcSwapOption::new(running),
             peers,
-            standing: parking_lot::Mutex::new(Standing { promise, unvouched, ..Standing::default() }),
+            standing: parking_lot::Mutex::new(JoinState { promise, rejoining, ..JoinState::default() }),
             forming: Mutex::new(()),
             promising: Mutex::new(()),
             tasks: parking_lot::Mutex::default(),
@@ -146,14 +149,14 @@ impl Consensus {
             stopped: watch::Sender::new(false),
             removed: watch::Sender::new(false),
         });
-        let rounds = tokio::spawn(hello::rounds(Arc::downgrade(&shared)));
-        let marks = tokio::spawn(hello::marks(Arc::downgrade(&shared)));
+        let rounds = tokio::spawn(status_poll::rounds(Arc::downgrade(&shared)));
+        let marks = tokio::spawn(status_poll::marks(Arc::downgrade(&shared)));
         let damages = tokio::spawn(damage::damages(Arc::downgrade(&shared)));
         let healing = tokio::spawn(damage::healing(Arc::downgrade(&shared)));
-        let moves = tokio::spawn(moving::follow_addresses(Arc::downgrade(&shared)));
+        let moves = tokio::spawn(address_updates::follow_addresses(Arc::downgrade(&shared)));
         let room = tokio::spawn(handover::watch(Arc::downgrade(&shared)));
-        let erasing = tokio::spawn(erasing::erase(Arc::downgrade(&shared)));
-        let pace = tokio::spawn(erasing::pace(Arc::downgrade(&shared)));
+        let erasing = tokio::spawn(key_erasure::erase(Arc::downgrade(&shared)));
+        let pace = tokio::spawn(key_erasure::pace(Arc::downgrade(&shared)));
         shared.tasks.lock().extend([rounds, marks, damages, healing, moves, room, erasing, pace]);
         shared.tasks.lock().extend([
             tokio::spawn(cluster::rollback::watch(Arc::downgrade(&shared))),
@@ -163,7 +166,7 @@ impl Consensus {
         ]);
         if let Some(opened) = waiting {
             // It ends with the verdict, or with the node; then it closes what is open.
-            let vouching = tokio::spawn(Arc::clone(&shared).be_vouched_for(opened));
+            let vouching = tokio::spawn(Arc::clone(&shared).run_rejoin_check(opened));
             *shared.vouching.lock() = Some(vouching);
         }
         Ok(Self { shared })
@@ -206,7 +209,7 @@ impl Consensus {
 
     /// Whether the data directory held the log of a cluster, formed or half formed.
     pub fn has_log(&self) -> bool {
-        self.shared.running.load().is_some() || self.shared.standing.lock().unvouched.is_some()
+        self.shared.running.load().is_some() || self.shared.standing.lock().rejoining.is_some()
     }
 
     /// Returns once the cluster has removed this node: there is nothing left for it to do.
@@ -338,7 +341,7 @@ impl Consensus {
     }
 
     /// How much room the disk has; none while the node takes no part.
-    pub fn disk_room(&self) -> Option<DiskRoom> {
+    pub fn disk_room(&self) -> Option<DiskSpace> {
         self.shared.running.load().as_ref().map(|running| running.room.figures())
     }
 
@@ -358,10 +361,10 @@ impl Consensus {
             Some(running) => cluster::status::status(running),
             None => {
                 let role = match self.shared.state() {
-                    NodeState::Unvouched => return self.shared.unvouched_status(),
-                    NodeState::WaitingForReplace => RoleWord::WaitingForReplace,
-                    NodeState::Damaged => RoleWord::Damaged,
-                    _ => RoleWord::Unformed,
+                    NodeState::Rejoining => return self.shared.rejoining_status(),
+                    NodeState::WaitingForReplace => NodeRole::WaitingForReplace,
+                    NodeState::Damaged => NodeRole::Damaged,
+                    _ => NodeRole::Unformed,
                 };
                 Status::outside(self.shared.options.node_id, role)
             }
@@ -390,7 +393,7 @@ impl Consensus {
             (Some(_), _) => running.forward.has_quorum(),
             (None, Some(leader)) => {
                 let lately = Duration::from_millis(limits::HELLO_FRESH_MS);
-                self.shared.peers.roster.is_reachable(leader, lately) || running.leadership.was_confirmed(lately)
+                self.shared.peers.tracker.is_reachable(leader, lately) || running.leadership.was_confirmed(lately)
             }
             (None, None) => false,
         }
@@ -448,16 +451,16 @@ impl Consensus {
 
     fn running(&self) -> Result<Arc<Running>, Refusal> {
         self.shared.running.load_full().ok_or_else(|| match self.shared.state() {
-            NodeState::Unvouched if !self.diverged_members().is_empty() => running::proposals::diverged(),
-            NodeState::Unvouched if !self.shared.standing.lock().awaited.is_empty() => {
-                let detail = cluster::cut::waiting_for(&self.shared.standing.lock().awaited);
+            NodeState::Rejoining if !self.diverged_members().is_empty() => running::proposals::diverged(),
+            NodeState::Rejoining if !self.shared.standing.lock().awaited.is_empty() => {
+                let detail = cluster::truncated_tail::waiting_for(&self.shared.standing.lock().awaited);
                 Refusal { detail: detail.into(), ..unavailable("") }.because(Obstacle::LogCut)
             }
-            NodeState::Unvouched if self.shared.rejoin == Rejoin::AllVoters => unavailable(
+            NodeState::Rejoining if self.shared.rejoin == Rejoin::AllVoters => unavailable(
                 "this node has restarted and is waiting for all voters to confirm its log (raft.wait_for_all_members)",
             )
             .because(Obstacle::WaitsForVoters),
-            NodeState::Unvouched => {
+            NodeState::Rejoining => {
                 unavailable("this node has restarted and is waiting for other members to confirm its log")
             }
             NodeState::WaitingForReplace => {

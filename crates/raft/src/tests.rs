@@ -46,7 +46,7 @@ use semel_storage::{
 use super::*;
 use crate::{
     base::{codec, types},
-    transport::roster,
+    transport::peer_tracker,
 };
 
 /// Engines in memory. One that is kept outlives its node, as a directory would.
@@ -131,7 +131,7 @@ impl Node {
         node
     }
 
-    async fn form(&self) -> Result<Forming, FormError> {
+    async fn form(&self) -> Result<Bootstrapped, FormError> {
         self.consensus.init_single(addresses(), init()).await
     }
 
@@ -234,10 +234,10 @@ async fn a_node_forms_a_cluster_alone_and_answers() {
     let disk = FaultDisk::new();
     let engines = Arc::new(MemoryEngines::default());
     let consensus = start(&disk, &engines).await.unwrap();
-    assert_eq!(consensus.status().role, RoleWord::Unformed);
+    assert_eq!(consensus.status().role, NodeRole::Unformed);
     assert_eq!(consensus.propose(claim(1)).await.unwrap_err().code, Code::Unavailable);
     let formed = consensus.init_single(addresses(), init()).await.unwrap();
-    assert_eq!(formed, Forming { cluster_id: ClusterId([2; 16]), created: true });
+    assert_eq!(formed, Bootstrapped { cluster_id: ClusterId([2; 16]), created: true });
     let again = consensus.init_single(addresses(), init()).await.unwrap();
     assert!(!again.created);
     let other = Addresses { peer: "elsewhere:1".into(), ..addresses() };
@@ -250,7 +250,7 @@ async fn a_node_forms_a_cluster_alone_and_answers() {
     consensus.read_barrier().await.unwrap();
     assert!(consensus.records().read().globals().position > first.index);
     let status = consensus.status();
-    assert_eq!((status.role, status.leader_id, status.members.len()), (RoleWord::Leader, Some(1), 1));
+    assert_eq!((status.role, status.leader_id, status.members.len()), (NodeRole::Leader, Some(1), 1));
     assert_eq!(status.members[0].member.disk_id, status.disk_id.unwrap());
     assert!(status.clock_offset_ms.abs() < 1000, "{}", status.clock_offset_ms);
     consensus.shutdown().await;
@@ -507,11 +507,11 @@ async fn a_note_of_a_peer_that_cannot_be_written_ends_the_node() {
     let node = Node::new().await;
     let said = last_words();
     let shared = &node.consensus.shared;
-    let roster = roster::Roster::new(Arc::clone(&shared.options.clock));
+    let tracker = peer_tracker::PeerTracker::new(Arc::clone(&shared.options.clock));
     let peer = codec::message::End { node_id: 2, disk_id: semel_core::id::DiskId([2; 16]) };
-    roster.acknowledged(peer, None, Some(types::log_id(1, 1, 1)));
+    tracker.acknowledged(peer, None, Some(types::log_id(1, 1, 1)));
     node.disk.fail_on(Call::Write, "wal", 0, Failure::Eio);
-    roster.write_marks(&shared.running.load_full().unwrap().wal, |_| true);
+    tracker.write_marks(&shared.running.load_full().unwrap().wal, |_| true);
     wait_for(|| said.lock().iter().find(|reason| reason.contains("the log can't be written")).cloned()).await;
 }
 

@@ -4,6 +4,9 @@
 #![warn(unreachable_pub)]
 
 #[cfg(feature = "server")]
+pub mod blocking_pool;
+pub mod body_idle_timeout;
+#[cfg(feature = "server")]
 pub mod budget;
 pub mod clock;
 pub mod connect;
@@ -14,11 +17,11 @@ pub mod failures;
 #[cfg(feature = "server")]
 pub mod fatal;
 #[cfg(feature = "server")]
-pub mod kept;
-#[cfg(feature = "server")]
 pub mod key_permissions;
 #[cfg(feature = "server")]
 pub mod listener;
+#[cfg(feature = "server")]
+pub mod memory_budget;
 #[cfg(feature = "server")]
 pub mod metrics;
 #[cfg(feature = "server")]
@@ -31,8 +34,5 @@ pub mod settings;
 pub mod text_file;
 pub mod tls;
 pub mod traces;
-pub mod unidle;
 #[cfg(feature = "server")]
 pub mod variable;
-#[cfg(feature = "server")]
-pub mod work;

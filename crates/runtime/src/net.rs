@@ -31,7 +31,7 @@ pub type Stream = Box<dyn Io>;
 
 /// Whom the certificate at the other end of a connection names.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Shown {
+pub struct CertificateIdentity {
     /// By URI.
     pub uris: Vec<String>,
     /// By DNS name.
@@ -46,9 +46,9 @@ pub struct CertifiedNode(pub NodeId);
 
 /// Whether a good credential was shown on a connection. Shared by the connection, its requests and whoever bounds it.
 #[derive(Debug, Default)]
-pub struct Proven(AtomicBool);
+pub struct Authenticated(AtomicBool);
 
-impl Proven {
+impl Authenticated {
     /// A good credential was shown.
     pub fn prove(&self) {
         // Most of the time it was long ago.
@@ -74,7 +74,7 @@ pub struct Accepted {
     /// Where it comes from.
     pub from: SocketAddr,
     /// Whom the other end's certificate names, where it has shown one.
-    pub shown: Option<Arc<Shown>>,
+    pub shown: Option<Arc<CertificateIdentity>>,
     /// Which node that is, where it is one.
     pub node: Option<CertifiedNode>,
     /// When it should take no more, if ever. It is cut a while later.

@@ -17,7 +17,7 @@ use semel_node::{
 };
 use semel_raft::Status;
 use semel_records::data::FEATURE_LEVEL;
-use semel_runtime::{fatal, work};
+use semel_runtime::{blocking_pool, fatal};
 use semel_storage::{
     disk::fault::FaultDisk,
     encryption::key_file::KeySource,
@@ -191,7 +191,7 @@ thread_local! {
 /// runtime and its directory.
 pub fn register(slots: &[Rc<Slot>]) {
     SLOTS.set(slots.to_vec());
-    work::simulate(Box::new(|dir| {
+    blocking_pool::simulate(Box::new(|dir| {
         let id = dir.iter().nth(1).and_then(|part| part.to_str()?.strip_prefix('n')?.parse().ok());
         let delay = |slot: &Slot| slot.log_delay.get() + slot.shape.write;
         id.and_then(|id: u64| with_slot(id, delay)).unwrap_or_default()

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, rc::Rc};
 
 use rand::{RngExt, rngs::SmallRng, seq::IteratorRandom};
-use semel_raft::{MemberStanding, RoleWord, Status};
+use semel_raft::{MembershipState, NodeRole, Status};
 
 use super::{faults::Asked, host::Slot};
 
@@ -89,8 +89,8 @@ impl Members {
                     );
                     (ask("POST /v1/admin/add", body), None)
                 }
-                Some(MemberStanding::Learner) => (ask("POST /v1/admin/promote", format!("{{\"id\":{node}}}")), None),
-                Some(MemberStanding::Voter) => {
+                Some(MembershipState::Learner) => (ask("POST /v1/admin/promote", format!("{{\"id\":{node}}}")), None),
+                Some(MembershipState::Voter) => {
                     let old = self.members.iter().copied().filter(|id| *id != node).choose(rng);
                     self.change = old.filter(|_| rng.random_ratio(3, 4)).map(Change::Remove);
                     (None, None)
@@ -111,9 +111,9 @@ impl Members {
 /// How the leader stands, as it sees itself: of several, the one of the newest term.
 pub fn leader(slots: &[Rc<Slot>]) -> Option<Status> {
     let all = slots.iter().filter_map(|slot| slot.status());
-    all.filter(|status| status.role == RoleWord::Leader).max_by_key(|status| status.term)
+    all.filter(|status| status.role == NodeRole::Leader).max_by_key(|status| status.term)
 }
 
-fn standing(leader: &Status, node: u64) -> Option<MemberStanding> {
+fn standing(leader: &Status, node: u64) -> Option<MembershipState> {
     leader.members.iter().find(|member| member.node_id == node).map(|member| member.standing)
 }

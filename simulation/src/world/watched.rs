@@ -7,7 +7,7 @@ use std::{
 };
 
 use semel_core::id::{DiskId, Time};
-use semel_raft::RoleWord;
+use semel_raft::NodeRole;
 use semel_records::{data::Feature, rules::State};
 use semel_runtime::clock::Clock as _;
 
@@ -93,7 +93,7 @@ impl Watched {
             }
             status
         });
-        for leader in statuses.filter(|status| status.role == RoleWord::Leader) {
+        for leader in statuses.filter(|status| status.role == NodeRole::Leader) {
             for member in leader.members {
                 let Some(entry) = member.matched.min(leader.committed) else { continue };
                 let is_up = slots.iter().any(|slot| slot.id == member.node_id && slot.node.borrow().is_some());
@@ -113,7 +113,7 @@ impl Watched {
             return None;
         }
         // Until it has the entries again, it must stay out of Raft, or remember the cut and not lead.
-        let is_restrained = status.applied.is_none() || (slot.remembers_cut() && status.role != RoleWord::Leader);
+        let is_restrained = status.applied.is_none() || (slot.remembers_cut() && status.role != NodeRole::Leader);
         if slot.has_damaged_tail.get() && is_restrained {
             return None;
         }

@@ -4,7 +4,7 @@
 use std::{path::PathBuf, rc::Rc};
 
 use rand::{RngExt, rngs::SmallRng, seq::IndexedRandom};
-use semel_raft::{MemberStanding, RoleWord, Status};
+use semel_raft::{MembershipState, NodeRole, Status};
 use semel_storage::{disk::fault::FaultDisk, wal::inspect};
 
 use super::{
@@ -150,7 +150,7 @@ impl Wounds {
                 // One with an old disk heals by itself, unless the cluster has replaced that very disk since.
                 let waits = slot(slots, node).status().is_some_and(|status| match is_lost {
                     true => !votes(status.role),
-                    false => status.role == RoleWord::WaitingForReplace,
+                    false => status.role == NodeRole::WaitingForReplace,
                 });
                 let other = slots.iter().find(|slot| slot.id != node && slot.node.borrow().is_some())?;
                 (waits && now.is_multiple_of(AGAIN_MS)).then(|| {
@@ -215,8 +215,8 @@ fn slot(slots: &[Rc<Slot>], node: u64) -> &Slot {
     slots.iter().find(|slot| slot.id == node).unwrap_or_else(|| panic!("{} is a node", name(node)))
 }
 
-fn votes(role: RoleWord) -> bool {
-    matches!(role, RoleWord::Leader | RoleWord::Follower | RoleWord::Candidate)
+fn votes(role: NodeRole) -> bool {
+    matches!(role, NodeRole::Leader | NodeRole::Follower | NodeRole::Candidate)
 }
 
 /// Whether its cluster knows this node by the disk it has, as a voter, and it has caught up.
@@ -227,7 +227,7 @@ fn is_healed(slots: &[Rc<Slot>], node: u64) -> bool {
     let knows = |status: &Status| {
         status.members.iter().any(|member| {
             let is_it = member.node_id == node && Some(member.member.disk_id) == own.disk_id;
-            is_it && member.standing == MemberStanding::Voter
+            is_it && member.standing == MembershipState::Voter
         })
     };
     let know = slots.iter().filter_map(|slot| slot.status()).filter(knows).count();

@@ -9,7 +9,7 @@ use std::{
 use anyhow::anyhow;
 use clap::Args;
 use semel_core::{id::Time, json::Json, limits, refusal::Obstacle};
-use semel_raft::{FormError, RoleWord};
+use semel_raft::{FormError, NodeRole};
 use semel_runtime::clock::{Clock, SystemClock};
 use semel_storage::backup::manifest::parse_time;
 
@@ -121,7 +121,7 @@ fn attempt(connection: &Connection, request: &Json, not_after: Option<Time>) -> 
                     disks, run `semel restore`";
         return Err(anyhow!(text).into());
     }
-    if show::member(&status, "role") == RoleWord::WaitingForReplace.as_str() {
+    if show::member(&status, "role") == NodeRole::WaitingForReplace.as_str() {
         return Err(anyhow!(FormError::WaitingForReplace).into());
     }
     let cluster_id = status.member("cluster_id").cloned().unwrap_or(Json::Null);

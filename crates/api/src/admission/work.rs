@@ -58,7 +58,7 @@ pub async fn in_steps<T>(items: impl Iterator<Item = Result<T, Refusal>>) -> Res
     for item in items {
         collected.push(item?);
         if collected.len().is_multiple_of(limits::BATCH_STEP_ITEMS) {
-            semel_runtime::work::give_way(limits::GIVE_WAY_BYTES);
+            semel_runtime::blocking_pool::give_way(limits::GIVE_WAY_BYTES);
             yield_now().await;
         }
     }

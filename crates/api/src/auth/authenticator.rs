@@ -21,11 +21,11 @@ use semel_core::{
 };
 use semel_records::data::Token;
 use semel_runtime::{
+    blocking_pool,
     clock::Clock,
     failures::Cause,
     metrics::Metrics,
-    net::{Proven, Shown},
-    work,
+    net::{Authenticated, CertificateIdentity},
 };
 use semel_storage::encryption::Cipher;
 use subtle::ConstantTimeEq;
@@ -231,7 +231,7 @@ impl Authenticator {
         if let Some(caller) = before.and_then(|before| self.judged_again(&before).ok()) {
             return self.with_tenant(caller).map_err(closed);
         }
-        let shown = known.get::<Arc<Shown>>().map(|shown| &**shown);
+        let shown = known.get::<Arc<CertificateIdentity>>().map(|shown| &**shown);
         let caller = self.judge(head, shown).map_err(|why| {
             self.refused.add(why);
             self.uncounted.fetch_add(1, Ordering::Relaxed);
@@ -239,7 +239,7 @@ impl Authenticator {
             let cause = if self.was_deleted(head) { Cause::TokenRevoked } else { why.0.cause() };
             Box::new(Denied::credential(refusal, cause, why))
         })?;
-        if let Some(proven) = known.get::<Arc<Proven>>() {
+        if let Some(proven) = known.get::<Arc<Authenticated>>() {
             proven.prove();
         }
         remembered.into_iter().for_each(|(remembered, token)| remembered.remember(token, &caller, now));
@@ -257,7 +257,7 @@ impl Authenticator {
     ///
     /// # Errors
     /// Why, for the audit alone.
-    fn judge(&self, head: &HeaderMap, shown: Option<&Shown>) -> Result<Caller, Why> {
+    fn judge(&self, head: &HeaderMap, shown: Option<&CertificateIdentity>) -> Result<Caller, Why> {
         match &self.mode {
             Mode::Open => Ok(Caller::open()),
             Mode::Closed | Mode::Tokens(_) if !head.contains_key(AUTHORIZATION) => {
@@ -442,7 +442,8 @@ impl Authenticator {
     async fn reload_and_tell(self: &Arc<Self>, is_wanted: fn(&Seen, &Seen) -> bool) {
         let this = self.clone();
         if self.jwt.is_some() {
-            let keys = work::run(move || this.jwt.as_ref().map_or(Ok(false), |jwt| jwt.reload_if(is_wanted))).await;
+            let keys =
+                blocking_pool::run(move || this.jwt.as_ref().map_or(Ok(false), |jwt| jwt.reload_if(is_wanted))).await;
             match keys {
                 Ok(Ok(true)) => tracing::info!("reloaded the JWKS file"),
                 Ok(Err(error)) => {
@@ -453,7 +454,7 @@ impl Authenticator {
         }
         let this = self.clone();
         // A file system that hangs must not hold up a thread that serves requests.
-        match work::run(move || this.reload_if(is_wanted)).await {
+        match blocking_pool::run(move || this.reload_if(is_wanted)).await {
             Ok(Ok(true)) => tracing::info!("reloaded the token file"),
             // A thread that is gone, because the node stops, has read nothing either.
             Ok(Ok(false)) | Err(_) => {}
@@ -484,7 +485,7 @@ mod tests {
 
     impl Authenticator {
         /// The caller of a request with this head, and what anybody else is told.
-        fn authenticate(&self, head: &HeaderMap, shown: Option<&Shown>) -> Result<Caller, Refusal> {
+        fn authenticate(&self, head: &HeaderMap, shown: Option<&CertificateIdentity>) -> Result<Caller, Refusal> {
             self.judge(head, shown).map_err(|_| caller::unauthenticated())
         }
     }
@@ -565,7 +566,7 @@ mod tests {
             permissions: &["claim".to_owned()],
         };
         let auth = Authenticator::closed().with_certified(CertifiedCaller::all([described]).unwrap());
-        let shown = Shown {
+        let shown = CertificateIdentity {
             uris: vec!["semel://semel/client/billing".to_owned()],
             names: Vec::new(),
             not_after: Time(u64::MAX),

@@ -1,7 +1,7 @@
 //! Callers by certificate: whom the configuration names, by exactly one name of theirs.
 
 use semel_core::limits;
-use semel_runtime::net::Shown;
+use semel_runtime::net::CertificateIdentity;
 
 use super::{
     caller::{Caller, Credential},
@@ -78,7 +78,7 @@ impl CertifiedCaller {
     }
 
     /// The caller who has shown this certificate; none where nobody of it is named.
-    pub(super) fn find(all: &[Self], shown: &Shown) -> Option<Caller> {
+    pub(super) fn find(all: &[Self], shown: &CertificateIdentity) -> Option<Caller> {
         let is_shown = |one: &&Self| match &one.san {
             San::Uri(uri) => shown.uris.contains(uri),
             San::Dns(name) => shown.names.iter().any(|own| own.eq_ignore_ascii_case(name)),
@@ -100,9 +100,9 @@ mod tests {
     use super::*;
     use crate::auth::Method;
 
-    fn shown(uris: &[&str], names: &[&str]) -> Shown {
+    fn shown(uris: &[&str], names: &[&str]) -> CertificateIdentity {
         let owned = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
-        Shown { uris: owned(uris), names: owned(names), not_after: Time(1) }
+        CertificateIdentity { uris: owned(uris), names: owned(names), not_after: Time(1) }
     }
 
     fn described<'a>(uri: Option<&'a str>, dns: Option<&'a str>, words: &'a [String]) -> Described<'a> {

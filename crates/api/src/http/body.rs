@@ -12,7 +12,7 @@ use http::{Request, header};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use semel_core::{limits, refusal::Refusal};
-use semel_runtime::kept::Account;
+use semel_runtime::memory_budget::Account;
 use tokio::{runtime::Handle, sync::SemaphorePermit, time::timeout};
 
 use super::uploads::{SMALL_BYTES_MAX, Uploads};

@@ -11,7 +11,7 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 use semel_proto::v1;
-use semel_runtime::{kept::Account, traces};
+use semel_runtime::{memory_budget::Account, traces};
 
 use super::{
     problem, read,

@@ -16,10 +16,10 @@ use semel_core::{
 };
 use semel_proto::v1;
 use semel_runtime::{
+    body_idle_timeout::{BoxError, Idle, IdleTimeoutBody},
     failures::{Cause, Failures},
-    kept::Account,
+    memory_budget::Account,
     traces,
-    unidle::{BoxError, Idle, Unidle},
 };
 use serde::de::DeserializeOwned;
 use tokio::sync::SemaphorePermit;
@@ -230,7 +230,7 @@ impl<C: Calls> Clients<C> {
         let body = if method == Some(Method::Session) {
             Body::new(body)
         } else {
-            Body::new(Unidle::new(body, self.body_idle).map_err(broken))
+            Body::new(IdleTimeoutBody::new(body, self.body_idle).map_err(broken))
         };
         let account = account(&head);
         let body = gzip::decompress(&mut head.headers, body, &account);

@@ -17,7 +17,7 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 use semel_runtime::{
-    net::{Shown, is_wildcard},
+    net::{CertificateIdentity, is_wildcard},
     settings::Addresses,
 };
 use semel_storage::backup::manifest::parse_time;
@@ -285,8 +285,8 @@ pub fn admit(auth: &Authenticator, method: Method, request: &Request) -> Result<
 }
 
 /// The certificate that a request's connection has shown.
-fn shown(request: &Request) -> Option<&Shown> {
-    request.extensions().get::<Arc<Shown>>().map(|shown| &**shown)
+fn shown(request: &Request) -> Option<&CertificateIdentity> {
+    request.extensions().get::<Arc<CertificateIdentity>>().map(|shown| &**shown)
 }
 
 /// Who forms a cluster and sees how it stands, where that needs no credential, because there is nothing yet that could have

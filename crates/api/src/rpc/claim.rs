@@ -7,7 +7,7 @@ use std::{future::ready, sync::Arc};
 use http::{HeaderMap, Response, header};
 use semel_core::limits;
 use semel_proto::v1;
-use semel_runtime::kept::Account;
+use semel_runtime::memory_budget::Account;
 use tonic::{
     Status, Streaming,
     body::Body,

@@ -7,7 +7,7 @@ use semel_core::{
     refusal::Refusal,
 };
 use semel_proto::v1::{self, item::Command};
-use semel_runtime::kept::Account;
+use semel_runtime::memory_budget::Account;
 use tonic::Status;
 
 use super::status::status;

@@ -10,7 +10,7 @@ use futures_util::stream;
 use http::HeaderMap;
 use http_body_util::BodyExt;
 use semel_core::{limits::REQUEST_BYTES_MAX, refusal::Refusal};
-use semel_runtime::kept::{Account, Share};
+use semel_runtime::memory_budget::{Account, Share};
 use tonic::Status;
 
 use super::{status::status, too_large};

@@ -5,7 +5,7 @@ use std::{pin::Pin, sync::Arc};
 use futures_util::{Stream, StreamExt, stream};
 use semel_core::refusal::Refusal;
 use semel_proto::{frames, v1};
-use semel_runtime::{kept::Account, net::Retires};
+use semel_runtime::{memory_budget::Account, net::Retires};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{

@@ -23,7 +23,7 @@ use semel_core::{
 };
 use semel_proto::{frames, v1};
 use semel_runtime::{
-    kept::{Account, Share},
+    memory_budget::{Account, Share},
     net::Retires,
     traces,
 };

@@ -125,7 +125,7 @@ impl<'a> Run<'a> {
         let peer = |kind: &str| {
             items(&sent["peer"]).iter().filter(|pair| pair[0] == kind).map(|pair| text(&pair[1]).to_owned()).collect()
         };
-        head.extensions.insert(Arc::new(semel_runtime::net::Shown {
+        head.extensions.insert(Arc::new(semel_runtime::net::CertificateIdentity {
             names: peer("certificate:dns"),
             uris: peer("certificate:uri"),
             not_after: id::Time(1),

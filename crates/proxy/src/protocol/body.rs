@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, Full, combinators::UnsyncBoxBody};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
-pub use semel_runtime::unidle::{BoxError, Broken, Unidle};
+pub use semel_runtime::body_idle_timeout::{BoxError, Broken, IdleTimeoutBody};
 
 use crate::protocol::{problem::Problem, rules};
 

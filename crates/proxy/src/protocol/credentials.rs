@@ -88,7 +88,7 @@ impl Credentials {
         }
         // Only the standalone proxy terminates TLS.
         #[cfg(feature = "server")]
-        if let Some(certificate) = head.extensions.get::<std::sync::Arc<semel_runtime::net::Shown>>() {
+        if let Some(certificate) = head.extensions.get::<std::sync::Arc<semel_runtime::net::CertificateIdentity>>() {
             certificate.names.iter().for_each(|name| found.add([true; 2], "certificate", b"dns", name.as_bytes()));
             certificate.uris.iter().for_each(|uri| found.add([true; 2], "certificate", b"uri", uri.as_bytes()));
         }

@@ -9,7 +9,7 @@ use semel_core::{
     json::Json,
     refusal::Code,
 };
-use semel_runtime::net::Shown;
+use semel_runtime::net::CertificateIdentity;
 
 use sha2::{Digest, Sha256};
 
@@ -147,7 +147,10 @@ impl Sources {
     ) -> Result<Identified, Problem> {
         // A webhook's sender is none of the API's users, so it needs only what its own route asks for.
         let is_webhook = rules.traffic == Traffic::Webhook;
-        let mut found = Identified { is_known: head.extensions.get::<Arc<Shown>>().is_some(), ..Identified::default() };
+        let mut found = Identified {
+            is_known: head.extensions.get::<Arc<CertificateIdentity>>().is_some(),
+            ..Identified::default()
+        };
         if let Some(source) = self.tenant_of(server, rules) {
             match source.find(head) {
                 Some(tenant) if Tenant::parse(&tenant).is_ok() => found.who.tenant = Some(tenant),
@@ -262,7 +265,7 @@ impl Source {
             }
             Source::JwtClaim(claim) => jwt_claim(head, claim),
             Source::ClientCertificate => {
-                let shown = head.extensions.get::<Arc<Shown>>()?;
+                let shown = head.extensions.get::<Arc<CertificateIdentity>>()?;
                 shown.names.first().cloned().or_else(|| shown.uris.first().map(|uri| client(uri).to_owned()))
             }
         }
@@ -326,7 +329,8 @@ mod tests {
         let tenant = |names: &[&str], uris: &[&str]| {
             let owned = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
             let mut head = head(&[]);
-            let shown = Shown { names: owned(names), uris: owned(uris), not_after: semel_core::id::Time(1) };
+            let shown =
+                CertificateIdentity { names: owned(names), uris: owned(uris), not_after: semel_core::id::Time(1) };
             head.extensions.insert(Arc::new(shown));
             sources(Source::ClientCertificate).who(&head).ok().and_then(|who| who.tenant)
         };

@@ -29,7 +29,7 @@ use crate::{
         upstream::{self, Failure, UNTAKEN},
     },
     protocol::{
-        body::{self, Body, Unidle},
+        body::{self, Body, IdleTimeoutBody},
         browser,
         call::Call,
         callers::CallerKind,
@@ -266,7 +266,7 @@ impl Proxy {
         let body = if is_stream {
             forward::behind(incoming, &route.key_headers)
         } else {
-            let body = Unidle::new(incoming, Duration::from_millis(limits::BODY_IDLE_MS));
+            let body = IdleTimeoutBody::new(incoming, Duration::from_millis(limits::BODY_IDLE_MS));
             broken = Some(body.broken());
             forward::behind(body, &route.key_headers)
         };

@@ -58,7 +58,7 @@ impl Consensus {
         }
         self.gate().account(self.shared.records.read().globals().position);
         // The other members learn it from the next status poll.
-        self.shared.peers.roster.wanted.notify_one();
+        self.shared.peers.tracker.wanted.notify_one();
         tracing::warn!(actor, reason, "an operator has resumed claims");
         Ok(reason)
     }

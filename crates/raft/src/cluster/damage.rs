@@ -151,12 +151,12 @@ impl Shared {
         if let Err(error) = replaced.await {
             return fatal::end(format!("could not set the damaged files aside: {error}"));
         }
-        self.peers.roster.forget_all();
+        self.peers.tracker.forget_all();
         self.peers.history.close();
         self.peers.require_log(None);
         let mut standing = self.standing.lock();
         standing.promise = promise;
-        standing.unvouched = None;
+        standing.rejoining = None;
         standing.is_waiting = false;
         standing.is_tidy = false;
     }
@@ -206,7 +206,7 @@ impl Shared {
     pub(crate) async fn put_aside_for(&self, cluster_id: ClusterId, known: DiskId) -> Result<(), String> {
         let _alone = self.forming.lock().await;
         let (own_cluster, End { node_id, disk_id }) = self.ends();
-        let stands = matches!(self.state(), NodeState::Taking | NodeState::Unvouched) && own_cluster == cluster_id;
+        let stands = matches!(self.state(), NodeState::Active | NodeState::Rejoining) && own_cluster == cluster_id;
         if stands && known == DiskId::default() {
             // Who asks has seen the disk before leave, and not this one come.
             return Ok(());
@@ -363,7 +363,7 @@ pub(crate) async fn healing(shared: Weak<Shared>) {
         let Some(shared) = shared.upgrade() else { return };
         shared.tidy().await;
         // Until the leader has said that all is done: one may have ended in the middle of it.
-        if !matches!(shared.state(), NodeState::Damaged | NodeState::Taking) {
+        if !matches!(shared.state(), NodeState::Damaged | NodeState::Active) {
             continue;
         }
         let promise = shared.standing.lock().promise.clone();

@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 use semel_core::limits;
 use tokio::time::Instant;
 
-use crate::{cluster::shared::Shared, pipeline::room::DiskRoom, storage::log_store::stop_if_failed};
+use crate::{cluster::shared::Shared, pipeline::disk_guard::DiskSpace, storage::log_store::stop_if_failed};
 
 /// Looks again and again, until the node is gone.
 pub(crate) async fn watch(shared: Weak<Shared>) {
@@ -24,7 +24,7 @@ pub(crate) async fn watch(shared: Weak<Shared>) {
         room.look().await;
         let is_full = room.is_full();
         if is_full != std::mem::replace(&mut was_full, is_full) {
-            let DiskRoom { free_bytes, reserve_bytes, .. } = room.figures();
+            let DiskSpace { free_bytes, reserve_bytes, .. } = room.figures();
             match is_full {
                 true => tracing::error!(
                     free_bytes,
@@ -34,7 +34,7 @@ pub(crate) async fn watch(shared: Weak<Shared>) {
                 false => tracing::info!(free_bytes, "disk space is available again; accepting claims"),
             }
             // The others should know at once.
-            shared.peers.roster.wanted.notify_one();
+            shared.peers.tracker.wanted.notify_one();
         }
         let now = Instant::now();
         if is_full

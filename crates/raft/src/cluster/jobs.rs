@@ -11,7 +11,7 @@ use crate::{
     base::codec::{message::End, transfer::decode_progress},
     cluster::{
         shared::Consensus,
-        status::{MemberStanding, MemberStatus, Status},
+        status::{MemberStatus, MembershipState, Status},
     },
 };
 
@@ -35,7 +35,7 @@ pub async fn job_progress(consensus: &Consensus, status: &Status) -> Vec<(NodeId
 
 async fn catch_up(consensus: &Consensus, status: &Status, member: &MemberStatus) -> Option<Progress> {
     let identity = consensus.shared.running.load_full()?.identity;
-    let is_learner = member.standing == MemberStanding::Learner;
+    let is_learner = member.standing == MembershipState::Learner;
     let applied = if member.node_id == status.node_id {
         status.applied
     } else {
@@ -49,7 +49,7 @@ async fn catch_up(consensus: &Consensus, status: &Status, member: &MemberStatus)
         applied
     };
     // The lowest, because what members have reported is up to a second old.
-    let voters = status.members.iter().filter(|member| member.standing == MemberStanding::Voter);
+    let voters = status.members.iter().filter(|member| member.standing == MembershipState::Voter);
     let reported = voters.filter_map(|voter| voter.told.as_ref().filter(|told| told.is_reachable)?.applied).min();
     let (done, total) = (applied?, reported.or(status.applied)?);
     let is_behind = is_learner && total.saturating_sub(done) > limits::PROMOTE_LAG_MAX;

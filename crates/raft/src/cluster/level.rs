@@ -55,7 +55,7 @@ pub(super) fn awaited_voters(running: &Running) -> Option<String> {
         return None;
     }
     let awaited = |node: NodeId| match running.proposals.understood_by(node) {
-        None if running.forward.peers.roster.stranger(node).is_some() => {
+        None if running.forward.peers.tracker.stranger(node).is_some() => {
             Some(format!("node {node}, which has lost its data"))
         }
         None => Some(format!("node {node}, which does not answer")),

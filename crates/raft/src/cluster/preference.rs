@@ -66,7 +66,7 @@ pub(super) fn is_pinned(running: &Running) -> bool {
     let peers = &running.forward.peers;
     let own = peers.candidacy.lock().pinned();
     let reported =
-        running.members.all().into_keys().filter_map(|node| peers.roster.current(node)?.extension.as_ref()?.pinned);
+        running.members.all().into_keys().filter_map(|node| peers.tracker.current(node)?.extension.as_ref()?.pinned);
     reported.chain(own).any(|node| Some(node) == running.leadership.role().leader)
 }
 
@@ -79,7 +79,7 @@ fn candidates(running: &Running, committed: Option<LogId>) -> Vec<NodeId> {
     let own = peers.candidacy.lock().placement.priority();
     let priority = |node: &NodeId| {
         peers
-            .roster
+            .tracker
             .current(*node)
             .filter(|hello| hello.applied >= committed)
             .map_or(0, |hello| hello.eligible_priority())
@@ -132,7 +132,7 @@ pub(crate) async fn watch(shared: Weak<Shared>) {
 async fn hand_over(running: &Running, leading: LeaderId, to: NodeId, committed: Option<LogId>) {
     let Ok(_alone) = running.changes.changing.try_lock() else { return };
     // Nothing is served during a handover, so it is decided on a fresh report.
-    running.forward.peers.roster.wanted.notify_one();
+    running.forward.peers.tracker.wanted.notify_one();
     let responds = running.members.hears_majority_of(&[to].into(), Instant::now()).await;
     if !responds || running.leadership.role().leading != Some(leading) || !candidates(running, committed).contains(&to)
     {

@@ -15,7 +15,7 @@ use crate::{
         codec::message::{AskPromise, Founder, NodeState, Promise, PromiseAnswer},
         error::StartError,
     },
-    cluster::{shared::Shared, vouch::Unvouched},
+    cluster::{rejoin::Rejoining, shared::Shared},
     running::start::Options,
 };
 
@@ -26,7 +26,7 @@ const DAMAGED: &str = "promise.damaged";
 
 /// What a node without a log has to do with.
 #[derive(Debug, Default)]
-pub(crate) struct Standing {
+pub(crate) struct JoinState {
     /// What it has promised.
     pub promise: Option<Promise>,
     /// A member knows this node under another disk: an operator has to say what becomes of it.
@@ -34,7 +34,7 @@ pub(crate) struct Standing {
     /// The last other cluster that spoke to this node as to a member.
     pub claimed_by: Option<ClusterId>,
     /// It has a log, and waits until a quorum has vouched for it.
-    pub unvouched: Option<Unvouched>,
+    pub rejoining: Option<Rejoining>,
     /// The voters that it waits for because it has cut its log.
     pub awaited: Vec<NodeId>,
     /// Old directories that were set aside were cleared away, since this node takes part.
@@ -105,11 +105,11 @@ impl Shared {
     /// In what state this node is for the others.
     pub(crate) fn state(&self) -> NodeState {
         if self.running.load().is_some() {
-            return NodeState::Taking;
+            return NodeState::Active;
         }
         let standing = self.standing.lock();
         match &standing.promise {
-            _ if standing.unvouched.is_some() => NodeState::Unvouched,
+            _ if standing.rejoining.is_some() => NodeState::Rejoining,
             _ if standing.is_waiting => NodeState::WaitingForReplace,
             Some(promise) if promise.healing.is_some() => NodeState::Damaged,
             Some(_) => NodeState::Promised,
@@ -149,7 +149,7 @@ impl Shared {
             return Ok(PromiseAnswer::Granted { disk_id, is_new: false });
         }
         let mut standing = self.standing.lock();
-        if let Some(Unvouched { identity, .. }) = &standing.unvouched {
+        if let Some(Rejoining { identity, .. }) = &standing.rejoining {
             return match identity.cluster_id == cluster_id {
                 true => Ok(PromiseAnswer::Granted { disk_id: identity.disk_id, is_new: false }),
                 false => Err(format!("node {node_id} is in cluster {}", identity.cluster_id)),
@@ -186,7 +186,7 @@ impl Shared {
         let mut standing = self.standing.lock();
         let is_it = |promise: &Promise| promise.cluster_id == cluster_id && promise.disk_id == disk_id;
         if self.running.load().is_some()
-            || standing.unvouched.is_some()
+            || standing.rejoining.is_some()
             || !standing.promise.as_ref().is_some_and(is_it)
         {
             return Err("there is no matching join reservation to cancel".to_owned());

@@ -23,7 +23,7 @@ use crate::{
         error::{FormError, RestoreError, StartError},
     },
     cluster::{
-        forming::{Adopted, Forming, Plan, founders, joined},
+        bootstrap::{Adopted, Bootstrapped, Plan, founders, joined},
         shared::Consensus,
     },
     running::Running,
@@ -85,7 +85,7 @@ impl Consensus {
         &self,
         members: BTreeMap<NodeId, Addresses>,
         incoming: Incoming<R>,
-    ) -> Result<Forming, FormError>
+    ) -> Result<Bootstrapped, FormError>
     where
         R: Iterator<Item = Result<Row, EngineError>> + Send + 'static,
     {
@@ -141,6 +141,6 @@ impl Consensus {
             }
             tokio::time::sleep(Duration::from_millis(limits::FORM_AGAIN_MS)).await;
         }
-        Ok(Forming { cluster_id, created: true })
+        Ok(Bootstrapped { cluster_id, created: true })
     }
 }

@@ -19,7 +19,7 @@ pub fn members_with_other_secrets(consensus: &Consensus) -> usize {
     let shared = &consensus.shared;
     let Some(running) = shared.running.load_full() else { return 0 };
     let (tokens, keys) = (StaticTokens::of(consensus), shared.options.keys.held());
-    let others = running.members.all().into_keys().filter_map(|node| shared.peers.roster.current(node));
+    let others = running.members.all().into_keys().filter_map(|node| shared.peers.tracker.current(node));
     others
         .filter(|hello| {
             let digest = hello.extension.as_ref().and_then(|extension| extension.tokens_digest.as_ref());

@@ -11,12 +11,12 @@ use tokio::{
 
 use crate::{
     cluster::{
-        moving::Moves,
-        promise::Standing,
-        vouch::{Rejoin, Unvouched, Verdict},
+        address_updates::AddressUpdates,
+        promise::JoinState,
+        rejoin::{Rejoin, Rejoining, Verdict},
     },
     running::{Running, start::Options},
-    transport::roster::Peers,
+    transport::peer_tracker::Peers,
 };
 
 /// This node's part in consensus. Clones are the same.
@@ -30,7 +30,7 @@ pub(crate) struct Shared {
     pub records: Arc<Records>,
     pub running: ArcSwapOption<Running>,
     pub peers: Arc<Peers>,
-    pub standing: parking_lot::Mutex<Standing>,
+    pub standing: parking_lot::Mutex<JoinState>,
     /// Held while the cluster is formed or joined: one at a time.
     pub forming: Mutex<()>,
     /// Held while a promise is given or taken back: one at a time.
@@ -38,13 +38,13 @@ pub(crate) struct Shared {
     /// The rounds, which hold nothing of this: they end with it.
     pub tasks: parking_lot::Mutex<Vec<JoinHandle<()>>>,
     /// What was said of a node that has started again, and of whom.
-    pub verdict: parking_lot::Mutex<Option<(Verdict, Unvouched)>>,
+    pub verdict: parking_lot::Mutex<Option<(Verdict, Rejoining)>>,
     /// Waits for the verdict.
     pub vouching: parking_lot::Mutex<Option<JoinHandle<()>>>,
     /// Whom this node waits for after a restart.
     pub rejoin: Rejoin,
     /// Address changes that are not committed yet.
-    pub moves: parking_lot::Mutex<Moves>,
+    pub moves: parking_lot::Mutex<AddressUpdates>,
     /// True once the node stops.
     pub stopped: watch::Sender<bool>,
     /// True once the cluster has removed this node.

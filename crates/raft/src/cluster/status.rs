@@ -12,12 +12,12 @@ use crate::{
         types::{LogId, Member, Membership},
     },
     running::Running,
-    transport::roster::REACHABLE_MIN,
+    transport::peer_tracker::REACHABLE_MIN,
 };
 
 /// The part that a node plays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RoleWord {
+pub enum NodeRole {
     /// It leads.
     Leader,
     /// It votes, and another leads or none.
@@ -34,31 +34,31 @@ pub enum RoleWord {
     WaitingForReplace,
 }
 
-impl RoleWord {
+impl NodeRole {
     /// The word on the wire.
     pub fn as_str(self) -> &'static str {
         match self {
-            RoleWord::Leader => "leader",
-            RoleWord::Follower => "follower",
-            RoleWord::Candidate => "candidate",
-            RoleWord::Learner => "learner",
-            RoleWord::Unformed => "unformed",
-            RoleWord::Damaged => "quarantined",
-            RoleWord::WaitingForReplace => "waiting_for_replace",
+            NodeRole::Leader => "leader",
+            NodeRole::Follower => "follower",
+            NodeRole::Candidate => "candidate",
+            NodeRole::Learner => "learner",
+            NodeRole::Unformed => "unformed",
+            NodeRole::Damaged => "quarantined",
+            NodeRole::WaitingForReplace => "waiting_for_replace",
         }
     }
 }
 
 /// What a member is in the membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MemberStanding {
+pub enum MembershipState {
     /// It votes.
     Voter,
     /// It does not.
     Learner,
 }
 
-impl MemberStanding {
+impl MembershipState {
     /// Between two sets of voters only those of both count: until the change is through, each set needs a majority of its own, and
     /// whoever trusted in the new one could lose the old one's.
     fn of(membership: &Membership, node: NodeId) -> Self {
@@ -75,18 +75,18 @@ pub struct MemberStatus {
     /// Where it is and which disk it has.
     pub member: Member,
     /// What it is.
-    pub standing: MemberStanding,
+    pub standing: MembershipState,
     /// The last entry it is known to have; only the leader knows.
     pub matched: Option<u64>,
     /// What it has told lately; none of this node itself, and of one that has told nothing.
-    pub told: Option<MemberTold>,
+    pub told: Option<MemberReport>,
     /// What answers at its address instead of its disk: a node that was put aside, or waits to be told what to do.
-    pub instead: Option<RoleWord>,
+    pub instead: Option<NodeRole>,
 }
 
 /// What a member has told of itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MemberTold {
+pub struct MemberReport {
     /// Whether that was within the longest time without a leader.
     pub is_reachable: bool,
     /// The term it is in.
@@ -119,7 +119,7 @@ pub struct Status {
     /// Its cluster; none until the first command is applied.
     pub cluster_id: Option<ClusterId>,
     /// Its part.
-    pub role: RoleWord,
+    pub role: NodeRole,
     /// The term.
     pub term: u64,
     /// Who leads; none where it was not heard lately.
@@ -141,7 +141,7 @@ pub struct Status {
 }
 
 impl Status {
-    pub(crate) fn outside(node_id: NodeId, role: RoleWord) -> Self {
+    pub(crate) fn outside(node_id: NodeId, role: NodeRole) -> Self {
         Self {
             node_id,
             disk_id: None,
@@ -162,27 +162,27 @@ impl Status {
 
 impl crate::cluster::shared::Shared {
     /// How a node stands that waits to be vouched for.
-    pub(crate) fn unvouched_status(&self) -> Status {
+    pub(crate) fn rejoining_status(&self) -> Status {
         // Its own cluster is silent, and another has it as a member.
         let is_claimed = self.standing.lock().claimed_by.is_some();
-        let role = if is_claimed { RoleWord::WaitingForReplace } else { RoleWord::Follower };
+        let role = if is_claimed { NodeRole::WaitingForReplace } else { NodeRole::Follower };
         let outside = Status::outside(self.options.node_id, role);
-        let Some(unvouched) = self.standing.lock().unvouched.clone() else { return outside };
+        let Some(rejoining) = self.standing.lock().rejoining.clone() else { return outside };
         let formed = self.records.read().globals().formed.clone();
-        let membership = unvouched.membership.membership();
+        let membership = rejoining.membership.membership();
         let member = |(node, member): (&NodeId, &Member)| MemberStatus {
             node_id: *node,
             member: member.clone(),
-            standing: MemberStanding::of(membership, *node),
+            standing: MembershipState::of(membership, *node),
             matched: None,
             told: None,
             instead: None,
         };
         Status {
-            disk_id: Some(unvouched.identity.disk_id),
+            disk_id: Some(rejoining.identity.disk_id),
             cluster_id: formed.map(|formed| formed.cluster_id),
-            term: unvouched.own.vote.map_or(0, |vote| vote.leader_id.term),
-            last_log: unvouched.own.log.map(|id| id.index),
+            term: rejoining.own.vote.map_or(0, |vote| vote.leader_id.term),
+            last_log: rejoining.own.log.map(|id| id.index),
             members: membership.nodes().map(member).collect(),
             ..outside
         }
@@ -203,9 +203,9 @@ pub(crate) fn status(running: &Running) -> Status {
         node_id: *node,
         member: member.clone(),
         standing: if is_being_promoted(*node) {
-            MemberStanding::Learner
+            MembershipState::Learner
         } else {
-            MemberStanding::of(membership, *node)
+            MembershipState::of(membership, *node)
         },
         matched: metrics.replication.as_ref().and_then(|all| all.get(node)).and_then(&index),
         told: told(running, *node),
@@ -219,11 +219,11 @@ pub(crate) fn status(running: &Running) -> Status {
         disk_id: Some(running.identity.disk_id),
         cluster_id: formed.as_ref().map(|formed| formed.cluster_id),
         role: match (formed, metrics.state) {
-            (None, _) => RoleWord::Unformed,
-            (_, ServerState::Leader) => RoleWord::Leader,
-            (_, ServerState::Candidate) => RoleWord::Candidate,
-            (_, ServerState::Learner) => RoleWord::Learner,
-            (_, ServerState::Follower | ServerState::Shutdown) => RoleWord::Follower,
+            (None, _) => NodeRole::Unformed,
+            (_, ServerState::Leader) => NodeRole::Leader,
+            (_, ServerState::Candidate) => NodeRole::Candidate,
+            (_, ServerState::Learner) => NodeRole::Learner,
+            (_, ServerState::Follower | ServerState::Shutdown) => NodeRole::Follower,
         },
         term: metrics.current_term,
         // The core names the last one for as long as no other is elected, gone or not.
@@ -238,24 +238,24 @@ pub(crate) fn status(running: &Running) -> Status {
     }
 }
 
-fn instead(running: &Running, node: NodeId) -> Option<RoleWord> {
-    match running.forward.peers.roster.stranger(node)? {
-        NodeState::WaitingForReplace => Some(RoleWord::WaitingForReplace),
-        NodeState::Damaged => Some(RoleWord::Damaged),
+fn instead(running: &Running, node: NodeId) -> Option<NodeRole> {
+    match running.forward.peers.tracker.stranger(node)? {
+        NodeState::WaitingForReplace => Some(NodeRole::WaitingForReplace),
+        NodeState::Damaged => Some(NodeRole::Damaged),
         _ => None,
     }
 }
 
-fn told(running: &Running, node: NodeId) -> Option<MemberTold> {
-    let roster = &running.forward.peers.roster;
-    let hello = roster.heard(node)?.hello;
-    Some(MemberTold {
-        is_reachable: roster.answers_polls(node)
-            && roster.is_reachable(node, running.forward.election_max.max(REACHABLE_MIN)),
+fn told(running: &Running, node: NodeId) -> Option<MemberReport> {
+    let tracker = &running.forward.peers.tracker;
+    let hello = tracker.heard(node)?.hello;
+    Some(MemberReport {
+        is_reachable: tracker.answers_polls(node)
+            && tracker.is_reachable(node, running.forward.election_max.max(REACHABLE_MIN)),
         term: hello.vote.map_or(0, |vote| vote.leader_id.term),
         last_log: hello.last_log.map(|id| id.index),
         applied: hello.applied.map(|id| id.index),
-        clock_offset_ms: roster.wall(node).map(|wall| running.leadership.offset_ms(wall)),
+        clock_offset_ms: tracker.wall(node).map(|wall| running.leadership.offset_ms(wall)),
         disk_bytes: hello.disk_bytes,
         disk_free_bytes: Some(hello.disk_free_bytes).filter(|bytes| *bytes != 0 || hello.disk_is_full),
         disk_is_full: hello.disk_is_full,
@@ -277,7 +277,7 @@ mod tests {
         let between = Membership::new(vec![before, after.clone()], nodes.clone()).unwrap();
         let through = Membership::new(vec![after], nodes).unwrap();
         let voters = |membership: &Membership| -> Vec<NodeId> {
-            (1..=4).filter(|node| MemberStanding::of(membership, *node) == MemberStanding::Voter).collect()
+            (1..=4).filter(|node| MembershipState::of(membership, *node) == MembershipState::Voter).collect()
         };
         assert_eq!(voters(&between), [1, 3]);
         assert_eq!(voters(&through), [1, 2, 3]);

@@ -42,7 +42,7 @@ impl Topology {
     /// Tells the other members not to hand leadership to this node, which is shutting down.
     pub fn leave(consensus: &Consensus) {
         consensus.shared.peers.candidacy.lock().is_leaving = true;
-        consensus.shared.peers.roster.wanted.notify_one();
+        consensus.shared.peers.tracker.wanted.notify_one();
     }
 
     /// What the node knows now. It sends no message.
@@ -53,15 +53,15 @@ impl Topology {
         let Some(running) = consensus.shared.running.load_full() else {
             return Self { placement, zones, ..Self::default() };
         };
-        let (roster, members) = (&peers.roster, running.members.all());
+        let (tracker, members) = (&peers.tracker, running.members.all());
         zones.extend(
-            members.keys().filter_map(|node| Some((*node, roster.heard(*node)?.hello.extension.clone()?.zone?))),
+            members.keys().filter_map(|node| Some((*node, tracker.heard(*node)?.hello.extension.clone()?.zone?))),
         );
         let voters = running.members.voters().into_iter();
-        let best = voters.filter_map(|node| Some(roster.current(node)?.extension.as_ref()?.priority)).max();
+        let best = voters.filter_map(|node| Some(tracker.current(node)?.extension.as_ref()?.priority)).max();
         Self {
             zones,
-            round_trips: members.keys().filter_map(|node| Some((*node, roster.round_trip(*node)?))).collect(),
+            round_trips: members.keys().filter_map(|node| Some((*node, tracker.round_trip(*node)?))).collect(),
             quorum_round_trip: running.forward.quorum_round_trip().filter(|_| !members.is_empty()),
             round_trip_max: Some(running.forward.round_trip_max()),
             is_leader_misplaced: consensus.leads() && best > Some(placement.priority()),
@@ -89,7 +89,7 @@ fn quorum_problem(consensus: &Consensus, running: &Running) -> Option<String> {
             (round_trip.as_millis() * 5).next_multiple_of(100),
         ),
         _ if is_in_touch => return None,
-        _ if forward.peers.required_log().is_some() => super::cut::waiting_for(&[]),
+        _ if forward.peers.required_log().is_some() => super::truncated_tail::waiting_for(&[]),
         (None, _) => "a majority of the voters is not responding; check the nodes and their peer ports".to_owned(),
         _ if role.leading.is_some() => "a majority is not acknowledging the leader's heartbeats".to_owned(),
         (_, Some(leader)) => format!("the leader, node {leader}, is not responding"),

@@ -116,7 +116,7 @@ impl Barrier {
 /// How long a barrier runs before another may start beside it. Between nearby nodes a slow barrier means overload, which
 /// more barriers would make worse.
 fn spacing(forward: &Forward) -> Duration {
-    let to_leader = forward.leadership.role().leader.and_then(|leader| forward.peers.roster.round_trip(leader));
+    let to_leader = forward.leadership.role().leader.and_then(|leader| forward.peers.tracker.round_trip(leader));
     let round_trip = forward.quorum_round_trip().max(to_leader);
     round_trip.filter(|time| *time >= read_index::DISTANT).map_or(AT_MOST, |time| time / PER_ROUND_TRIP)
 }

@@ -32,7 +32,7 @@ use crate::{
     storage::state_machine::Raft,
     transport::{
         peer::{link::LinkError, member::MemberClient},
-        roster::Peers,
+        peer_tracker::Peers,
     },
 };
 
@@ -89,7 +89,7 @@ impl Forward {
         let membership = self.raft.server_metrics().borrow_watched().membership_config.clone();
         let round_trip = |node: &NodeId| match *node == self.identity.node_id {
             true => Some(Duration::ZERO),
-            false => self.peers.roster.round_trip(*node),
+            false => self.peers.tracker.round_trip(*node),
         };
         membership.membership().get_joint_config().iter().try_fold(Duration::ZERO, |longest, voters| {
             let mut times: Vec<_> = voters.iter().filter_map(round_trip).collect();

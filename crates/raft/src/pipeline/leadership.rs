@@ -30,7 +30,7 @@ use crate::{
         propose::unavailable,
     },
     storage::{log_store::Progress, state_machine::Raft},
-    transport::roster::Peers,
+    transport::peer_tracker::Peers,
 };
 
 /// Who leads, as this node knows it.
@@ -156,7 +156,7 @@ impl Leadership {
         // Clocks that are in question are not logged: R27 would count what they show even after they are corrected.
         let keeps_time = |term: &&Term| term.leader == leader && term.unconfirmed.is_none();
         let now = self.term.lock().as_ref().filter(keeps_time)?.time.now(at);
-        let (slowest, fastest) = self.peers.roster.wall_bounds(wall);
+        let (slowest, fastest) = self.peers.tracker.wall_bounds(wall);
         Some(Leads { least_ms: ahead_ms(slowest, now), most_ms: ahead_ms(fastest, now) })
     }
 
@@ -405,7 +405,7 @@ impl Leadership {
             sets.iter().all(|set| set.iter().flatten().count() > set.len() / 2)
         };
         while !is_known() && tokio::time::Instant::now() < until {
-            self.peers.roster.wanted.notify_one();
+            self.peers.tracker.wanted.notify_one();
             tokio::time::sleep(Duration::from_millis(limits::FORWARD_PAUSE_MS)).await;
         }
     }
@@ -416,7 +416,7 @@ impl Leadership {
         let membership = metrics.borrow_watched().membership_config.clone();
         let clock = |node: &NodeId| match *node == self.node_id {
             true => Some(own_wall),
-            false => self.peers.roster.wall(*node),
+            false => self.peers.tracker.wall(*node),
         };
         membership.membership().get_joint_config().iter().map(|set| set.iter().map(clock).collect()).collect()
     }

@@ -2,9 +2,9 @@
 
 pub(crate) mod barrier;
 pub(crate) mod cluster_time;
+pub(crate) mod disk_guard;
 pub(crate) mod forward;
 pub(crate) mod leadership;
 pub(crate) mod measured_time;
 pub(crate) mod propose;
 pub(crate) mod read_index;
-pub(crate) mod room;

@@ -49,9 +49,9 @@ use tokio::{
 use crate::{
     base::types::{LeaderId, OnDone, Proposal, Types},
     pipeline::{
+        disk_guard::DiskGuard,
         forward::Forward,
         leadership::{Jump, Leadership, Stamp, time_unconfirmed},
-        room::Room,
     },
     storage::state_machine::Raft,
 };
@@ -78,7 +78,7 @@ pub(crate) fn unknown(detail: &'static str) -> Refusal {
 /// The task that proposes.
 pub(crate) struct Proposer {
     raft: Raft,
-    room: Arc<Room>,
+    room: Arc<DiskGuard>,
     leadership: Arc<Leadership>,
     forward: Arc<Forward>,
     queue: Receiver,
@@ -94,7 +94,7 @@ impl Proposer {
         metrics: &Arc<Metrics>,
         propose_timeout: Duration,
         stopped: watch::Receiver<bool>,
-        room: Arc<Room>,
+        room: Arc<DiskGuard>,
     ) -> (Self, Queue) {
         let (sender, queue) = queue::queue(Bounds::NODE);
         let (raft, leadership, metrics) = (forward.raft.clone(), Arc::clone(&forward.leadership), Arc::clone(metrics));
@@ -355,7 +355,7 @@ fn proposal(commands: Vec<Arc<Logged>>, encoded: &[Bytes], time: Time) -> Propos
 }
 
 /// Waits until the store's overlay has room, unless a disk is full: commands are then refused instead.
-async fn wait_for_memory(room: &Room) {
+async fn wait_for_memory(room: &DiskGuard) {
     let look = Duration::from_millis(limits::SPACE_LOOK_MS);
     while room.refusal().is_none() {
         if timeout(look, room.records.room()).await.is_ok() {

@@ -55,7 +55,7 @@ pub(crate) async fn confirm_directly(forward: &Forward, at_most: Duration) -> Op
         return None;
     }
     let (own, membership) = (forward.identity.node_id, membership.membership());
-    let others = membership.voter_ids().filter(|node| *node != own && forward.peers.roster.answers_polls(*node));
+    let others = membership.voter_ids().filter(|node| *node != own && forward.peers.tracker.answers_polls(*node));
     // The slower ones finish in their tasks: dropping them would reset their streams, which HTTP/2 servers limit.
     let mut responses: FuturesUnordered<_> = others
         .filter_map(|node| {

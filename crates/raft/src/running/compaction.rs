@@ -24,8 +24,8 @@ use tokio::{sync::Mutex, time::Instant};
 
 use crate::{
     base::{blocking::blocking, types::LogId},
-    storage::state_machine::{CoreSnapshot, Haste, Raft, StateMachine, applied},
-    transport::roster::Holds,
+    storage::state_machine::{CoreSnapshot, Raft, StateMachine, Urgency, applied},
+    transport::peer_tracker::Holds,
 };
 
 /// How long a snapshot waits for the log to sync what is applied, and how often it checks.
@@ -169,7 +169,7 @@ impl Compaction {
     /// Any error but a full disk stops the node.
     async fn try_write(&self, index: u64) -> io::Result<Option<CoreSnapshot>> {
         let state = self.state.clone();
-        let written = blocking(move || state.write_snapshot_with(index, Haste::AtLeisure)).await;
+        let written = blocking(move || state.write_snapshot_with(index, Urgency::AtLeisure)).await;
         if let Err(error) = &written
             && !self.state.records.is_disk_full_error(error)
         {
@@ -215,7 +215,7 @@ impl Compaction {
             if applied.is_none() || newest.is_some_and(|newest| Some(newest.meta.index) >= applied) {
                 return Ok(None);
             }
-            state.write_snapshot(Haste::AtOnce).map(Some)
+            state.write_snapshot(Urgency::AtOnce).map(Some)
         });
         if let Some(written) = written.await? {
             tracing::warn!(last = ?written.meta.last_log_id, "took a snapshot to replace a lost one");

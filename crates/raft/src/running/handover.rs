@@ -8,9 +8,9 @@ use tokio::time::Instant;
 
 use crate::{
     pipeline::{
+        disk_guard::is_told_full,
         forward::Forward,
         propose::{unavailable, wrong_state},
-        room::is_told_full,
     },
     running::members::Members,
 };
@@ -81,8 +81,8 @@ impl Handover {
     /// As [`Self::transfer`], but only to a member that responds: no commands are accepted during a handover.
     /// This is an operator's choice, so it overrides the preferred zones for a while.
     pub(crate) async fn transfer_if_live(&self, to: NodeId, at_most: Duration) -> Result<bool, Refusal> {
-        let (roster, asked) = (&self.forward.peers.roster, Instant::now());
-        roster.wanted.notify_one();
+        let (tracker, asked) = (&self.forward.peers.tracker, Instant::now());
+        tracker.wanted.notify_one();
         if self.members.voters().contains(&to) && !self.members.hears_majority_of(&[to].into(), asked).await {
             return Err(wrong_state("the member is not responding, so it cannot become the leader"));
         }
@@ -110,16 +110,17 @@ impl Handover {
         let metrics = self.forward.raft.metrics();
         let metrics = metrics.borrow_watched();
         let matched = |node: &NodeId| metrics.replication.as_ref().and_then(|all| all.get(node).cloned().flatten());
-        let roster = &self.forward.peers.roster;
+        let tracker = &self.forward.peers.tracker;
         let voters = metrics.membership_config.membership().voter_ids();
-        let within = self.forward.election_max.max(crate::transport::roster::REACHABLE_MIN);
-        let others = voters.filter(|node| *node != self.forward.identity.node_id && roster.is_reachable(*node, within));
+        let within = self.forward.election_max.max(crate::transport::peer_tracker::REACHABLE_MIN);
+        let others =
+            voters.filter(|node| *node != self.forward.identity.node_id && tracker.is_reachable(*node, within));
         let in_flight = 2 * limits::PROPOSALS_IN_FLIGHT_MAX as u64;
         let priority = |node| {
             let is_close = matched(&node).map(|id| id.index + in_flight) >= metrics.last_log_index;
-            roster.current(node).filter(|_| is_close).map_or(0, |hello| hello.eligible_priority())
+            tracker.current(node).filter(|_| is_close).map_or(0, |hello| hello.eligible_priority())
         };
-        let ranked = others.map(|node| (!is_told_full(roster, node), priority(node), matched(&node), node));
+        let ranked = others.map(|node| (!is_told_full(tracker, node), priority(node), matched(&node), node));
         ranked.filter(|(has_room, ..)| *has_room || even_full).max().map(|(.., node)| node)
     }
 
@@ -134,9 +135,9 @@ impl Handover {
     /// Lets another lead that has room and all of the log, if there is one. Answers whether that was tried.
     pub(crate) async fn hand_over_for_room(&self) -> bool {
         // A leader with room beside two full members would have to refuse just the same.
-        let roster = &self.forward.peers.roster;
+        let tracker = &self.forward.peers.tracker;
         let voters: Vec<NodeId> = self.forward.raft.voter_ids().collect();
-        let is_roomy = |node: &&NodeId| **node != self.forward.identity.node_id && !is_told_full(roster, **node);
+        let is_roomy = |node: &&NodeId| **node != self.forward.identity.node_id && !is_told_full(tracker, **node);
         if voters.iter().filter(is_roomy).count() <= voters.len() / 2 {
             return false;
         }

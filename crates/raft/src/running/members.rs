@@ -22,7 +22,7 @@ use crate::{
     },
     pipeline::forward::Forward,
     storage::log_store::LogStore,
-    transport::roster::REACHABLE_MIN,
+    transport::peer_tracker::REACHABLE_MIN,
 };
 
 /// How often a stall is looked for, and the shortest wait that counts as one.
@@ -82,7 +82,7 @@ impl Members {
     /// Whether a node is this one, or was heard lately.
     pub(crate) fn is_heard(&self, node: NodeId) -> bool {
         let lately = Duration::from_millis(limits::HELLO_FRESH_MS);
-        node == self.forward.identity.node_id || self.forward.peers.roster.is_reachable(node, lately)
+        node == self.forward.identity.node_id || self.forward.peers.tracker.is_reachable(node, lately)
     }
 
     /// Whether a majority of every set of voters was heard lately, this node counted. Silence says nothing before it has lasted
@@ -104,10 +104,11 @@ impl Members {
 
     /// Whether more than half of these say something from now on: what one said a moment ago doesn't tell that it lives.
     pub(crate) async fn hears_majority_of(&self, voters: &BTreeSet<NodeId>, from: Instant) -> bool {
-        let roster = &self.forward.peers.roster;
+        let tracker = &self.forward.peers.tracker;
         loop {
-            let is_live =
-                |node: &&NodeId| **node == self.forward.identity.node_id || roster.is_reachable(**node, from.elapsed());
+            let is_live = |node: &&NodeId| {
+                **node == self.forward.identity.node_id || tracker.is_reachable(**node, from.elapsed())
+            };
             if voters.iter().filter(is_live).count() > voters.len() / 2 {
                 return true;
             }
@@ -124,9 +125,9 @@ impl Members {
         if self.log.stall() < STALL_CHECK_INTERVAL {
             return None;
         }
-        let roster = &self.forward.peers.roster;
-        let live = self.voters().into_iter().filter(|node| roster.is_reachable(*node, REACHABLE_MIN));
-        let votes = live.filter_map(|node| roster.heard(node)?.hello.vote);
+        let tracker = &self.forward.peers.tracker;
+        let live = self.voters().into_iter().filter(|node| tracker.is_reachable(*node, REACHABLE_MIN));
+        let votes = live.filter_map(|node| tracker.heard(node)?.hello.vote);
         let newest = votes.max_by_key(|vote| (vote.leader_id, vote.committed))?;
         (newest.committed && Some(newest) > self.log.vote()).then_some(newest.leader_id.node_id)
     }

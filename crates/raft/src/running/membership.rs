@@ -45,7 +45,7 @@ use crate::{
         members::{Members, known},
         proposals::Proposals,
     },
-    transport::roster::REACHABLE_MIN,
+    transport::peer_tracker::REACHABLE_MIN,
 };
 
 /// Makes membership changes on the leader.
@@ -177,8 +177,8 @@ impl Changes {
     /// Makes a repeated request wait for the replacement that is under way, also if an earlier leader began it or the
     /// node is restarting. Starting over would discard what the node has received.
     fn join_replacement(&self, node_id: NodeId, addresses: Option<&Addresses>) -> Result<(), Refusal> {
-        let roster = &self.forward.peers.roster;
-        let (Some(member), Some(heard)) = (self.members.get(node_id), roster.heard(node_id)) else { return Ok(()) };
+        let tracker = &self.forward.peers.tracker;
+        let (Some(member), Some(heard)) = (self.members.get(node_id), tracker.heard(node_id)) else { return Ok(()) };
         let is_under_way = heard.disk_id == member.disk_id
             && heard.hello.healing == Some(DiskId::default())
             && heard.hello.state != NodeState::WaitingForReplace
@@ -187,9 +187,9 @@ impl Changes {
         if !is_under_way {
             return Ok(());
         }
-        if roster.is_reachable(node_id, REACHABLE_MIN) {
+        if tracker.is_reachable(node_id, REACHABLE_MIN) {
             self.replaced.lock().insert(node_id, member.disk_id);
-        } else if roster.stranger(node_id).is_none() {
+        } else if tracker.stranger(node_id).is_none() {
             return Err(unavailable("the learner is not responding"));
         }
         Ok(())
@@ -221,12 +221,12 @@ impl Changes {
         let seen = self
             .forward
             .peers
-            .roster
+            .tracker
             .heard(node_id)
             .filter(|heard| Some(heard.disk_id) == member.as_ref().map(|member| member.disk_id))
             // One that says itself that it waits for this is not in the way of it.
             .filter(|heard| heard.hello.state != NodeState::WaitingForReplace);
-        let age = seen.and_then(|_| self.forward.peers.roster.age(node_id));
+        let age = seen.and_then(|_| self.forward.peers.tracker.age(node_id));
         let is_lately = age.is_some_and(|age| age < Duration::from_millis(limits::REPLACE_SEEN_MS));
         if is_lately
             && let Some(member) = &member
@@ -248,7 +248,7 @@ impl Changes {
         let was_to_vote = self
             .forward
             .peers
-            .roster
+            .tracker
             .heard(node_id)
             .is_some_and(|heard| heard.hello.healing == Some(DiskId::default()));
         let votes = member.is_none() || was_to_vote || self.members.voters().contains(&node_id);
@@ -267,12 +267,12 @@ impl Changes {
     /// Waits for a word of a node's disk, for as long as one in reach may take to say it. Who was cut off or started again a
     /// moment ago has not heard the others yet, and nobody has heard a disk that came a moment ago: that doesn't make it a lost one.
     async fn listen_for(&self, node_id: NodeId, disk_id: DiskId) {
-        let (roster, until) = (&self.forward.peers.roster, Instant::now() + REACHABLE_MIN);
+        let (tracker, until) = (&self.forward.peers.tracker, Instant::now() + REACHABLE_MIN);
         let is_heard = || {
-            roster.is_reachable(node_id, REACHABLE_MIN)
-                && roster.heard(node_id).is_some_and(|heard| heard.disk_id == disk_id)
+            tracker.is_reachable(node_id, REACHABLE_MIN)
+                && tracker.heard(node_id).is_some_and(|heard| heard.disk_id == disk_id)
         };
-        roster.wanted.notify_one();
+        tracker.wanted.notify_one();
         while !is_heard() && Instant::now() < until {
             sleep(Duration::from_millis(limits::FORM_AGAIN_MS)).await;
         }
@@ -308,7 +308,7 @@ impl Changes {
         let (began, patience) = (Instant::now(), Duration::from_millis(limits::REPLACE_SEEN_MS));
         loop {
             // What a learner understands it tells within a second; before that it can't be judged.
-            let told = self.forward.peers.roster.heard(node_id).map(|heard| heard.hello.feature_level);
+            let told = self.forward.peers.tracker.heard(node_id).map(|heard| heard.hello.feature_level);
             if told.is_some_and(|level| level < self.proposals.feature_level()) {
                 return Err(wrong_state("the node's release is too old for this cluster; upgrade it first"));
             }
@@ -324,7 +324,7 @@ impl Changes {
                 }
             }
             // One that is gone, or has another disk by now, holds up every other change. It asks again when it is back.
-            if began.elapsed() > patience && !self.forward.peers.roster.is_reachable(node_id, patience) {
+            if began.elapsed() > patience && !self.forward.peers.tracker.is_reachable(node_id, patience) {
                 return Err(unavailable("the learner is not responding"));
             }
             let look = until.min(Instant::now() + Duration::from_millis(limits::HELLO_MS));
@@ -357,8 +357,8 @@ impl Changes {
             return Err(wrong_state("the remaining reachable voters would not form a majority"));
         }
         if node_id == self.forward.identity.node_id {
-            let (roster, within) = (&self.forward.peers.roster, self.members.hello_patience());
-            let to = left.iter().copied().find(|node| roster.is_reachable(*node, within));
+            let (tracker, within) = (&self.forward.peers.tracker, self.members.hello_patience());
+            let to = left.iter().copied().find(|node| tracker.is_reachable(*node, within));
             let to = to.ok_or_else(|| wrong_state("no other voter is reachable to take over as leader"))?;
             self.handover.transfer(to, until.saturating_duration_since(Instant::now())).await?;
             return Err(unavailable("leadership moved to another node, which continues the change"));

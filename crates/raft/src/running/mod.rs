@@ -18,7 +18,7 @@ use std::{
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use semel_core::{id::Time, limits, refusal::Refusal};
-use semel_runtime::work::Worker;
+use semel_runtime::blocking_pool::Worker;
 use semel_storage::{
     store::records::{Measured, Records},
     wal::{Identity, Wal},
@@ -29,11 +29,11 @@ use crate::{
     base::{blocking::blocking, error::StartError},
     pipeline::{
         barrier::Barrier,
+        disk_guard::DiskGuard,
         forward::Forward,
         leadership::{Lead, Leadership},
         measured_time::{self, MeasuredTime},
         propose::{Proposer, unavailable},
-        room::Room,
     },
     running::{
         compaction::Compaction,
@@ -49,7 +49,7 @@ use crate::{
         log_store::LogStore,
         state_machine::{Raft, StateMachine},
     },
-    transport::roster::{Peers, Roster},
+    transport::peer_tracker::{PeerTracker, Peers},
 };
 
 /// Everything that runs.
@@ -73,7 +73,7 @@ pub(crate) struct Running {
     /// Held while a snapshot is received: one at a time.
     pub receiving: Arc<tokio::sync::Mutex<()>>,
     pub wal: Wal,
-    pub room: Arc<Room>,
+    pub room: Arc<DiskGuard>,
 }
 
 impl Running {
@@ -120,7 +120,7 @@ impl Running {
         let (stop, stopped) = watch::channel(false);
         let propose_timeout = options.limits.propose_timeout;
         let (node_id, space) = (options.node_id, Arc::clone(&state.space));
-        let room = Room::new(node_id, raft.clone(), wal.clone(), Arc::clone(&records), space, Arc::clone(peers));
+        let room = DiskGuard::new(node_id, raft.clone(), wal.clone(), Arc::clone(&records), space, Arc::clone(peers));
         let (proposer, queue) =
             Proposer::new(Arc::clone(&forward), &options.metrics, propose_timeout, stopped, Arc::clone(&room));
         let (barrier, barrier_task) = Barrier::new(Arc::clone(&forward));
@@ -231,12 +231,12 @@ impl Running {
     }
 
     /// Has the log note what members have acknowledged.
-    pub(crate) fn write_marks(&self, roster: &Roster) {
+    pub(crate) fn write_marks(&self, tracker: &PeerTracker) {
         let metrics = self.raft.server_metrics();
         let membership = metrics.borrow_watched().membership_config.clone();
         // A log that was just begun knows no members yet.
         if membership.log_id().is_some() {
-            roster.write_marks(&self.wal, |node| membership.membership().get_node(&node).is_some());
+            tracker.write_marks(&self.wal, |node| membership.membership().get_node(&node).is_some());
         }
     }
 

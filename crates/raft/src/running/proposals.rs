@@ -98,7 +98,7 @@ impl Proposals {
         let peers = &self.forward.peers;
         match node == self.forward.identity.node_id {
             true => Some(peers.understands.load(Ordering::Relaxed)),
-            false => peers.roster.wall(node).and(peers.roster.heard(node)).map(|heard| heard.hello.feature_level),
+            false => peers.tracker.wall(node).and(peers.tracker.heard(node)).map(|heard| heard.hello.feature_level),
         }
     }
 

@@ -19,7 +19,7 @@ use semel_storage::{
 };
 use tokio::time::{Instant, sleep_until};
 
-use crate::{base::blocking::blocking, transport::roster::Peers};
+use crate::{base::blocking::blocking, transport::peer_tracker::Peers};
 
 const LOOK_AFTER_THE_DISK: &str = "check the disk for hardware or file system errors";
 

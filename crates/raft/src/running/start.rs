@@ -34,7 +34,7 @@ use crate::{
         log_store::{LogStore, Progress},
         state_machine::{self, Raft, StateMachine},
     },
-    transport::{network::Network, roster::Peers},
+    transport::{network::Network, peer_tracker::Peers},
 };
 
 /// What a node needs to take part in consensus.
@@ -153,7 +153,7 @@ impl Options {
         let owner = SnapshotOwner { lineage: identity.lineage_id.0, cluster: identity.cluster_id.0 };
         let snapshots = SnapshotStore::open(Arc::clone(&self.disk), self.dir.join("snapshots"), owner, [])?;
         let progress = Arc::new(Progress::default());
-        peers.roster.recovered(recovered.peer_marks.iter().filter(|mark| mark.node_id != identity.node_id));
+        peers.tracker.recovered(recovered.peer_marks.iter().filter(|mark| mark.node_id != identity.node_id));
         let log = LogStore::open(wal.clone(), &recovered, Arc::clone(&progress)).map_err(StartError::of_log_read)?;
         peers.history.open(&*self.disk, &self.dir, identity.disk_id);
         let log = log.with_history(Arc::clone(&peers.history));

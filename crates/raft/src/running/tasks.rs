@@ -14,7 +14,7 @@ use openraft::{ServerState, async_runtime::WatchReceiver, error::Fatal};
 use parking_lot::Mutex;
 use semel_core::limits;
 use semel_records::rules::admin::clocks;
-use semel_runtime::{fatal, work::Worker};
+use semel_runtime::{blocking_pool::Worker, fatal};
 use semel_storage::{store::records::Records, wal::Wal};
 use tokio::{sync::watch, task::JoinHandle};
 
@@ -26,7 +26,7 @@ use crate::{
     },
     running::handover::Handover,
     storage::state_machine::Raft,
-    transport::roster::Peers,
+    transport::peer_tracker::Peers,
 };
 
 pub(crate) struct Tasks {

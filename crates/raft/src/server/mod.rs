@@ -1,7 +1,7 @@
 //! The peer port: checks and answers the messages of other members.
 
+pub(crate) mod envelope_check;
 pub(crate) mod forwarded;
-pub(crate) mod judge;
 pub(crate) mod serve;
 pub(crate) mod service;
 mod transfer;

@@ -265,7 +265,7 @@ impl Peer for PeerService {
         self.0.judge_receiver(&asked)?;
         let theirs = Hello::decode(&asking.body).map_err(|error| unreadable(&error))?;
         let (cluster_id, from, mut ours) = self.0.hello(asked.from.node_id);
-        if theirs.state == NodeState::Unvouched
+        if theirs.state == NodeState::Rejoining
             && let Some(running) = &*self.0.running.load()
         {
             // A leader sends entries before it has synced them, so the restarted node may have acknowledged those too.

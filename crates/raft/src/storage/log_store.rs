@@ -32,7 +32,7 @@ use futures_util::{Stream, TryStreamExt, stream};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use parking_lot::Mutex;
 use semel_core::{id::Time, limits, planted};
-use semel_runtime::{fatal, work};
+use semel_runtime::{blocking_pool, fatal};
 use semel_storage::{
     store::records::Durable,
     wal::{Identity, Purged, Recovered, Wal, WalEntry, WalError},
@@ -356,7 +356,7 @@ impl LogStore {
         };
         // Entries below the tail are durable (L2). A purge may take them away meanwhile: then nobody needs them.
         let wal = self.wal.clone();
-        work::run(move || read_wal(&wal, range, bytes_max)).await.map_err(io::Error::other)?
+        blocking_pool::run(move || read_wal(&wal, range, bytes_max)).await.map_err(io::Error::other)?
     }
 
     /// The entries of `range`, read one bounded piece at a time.

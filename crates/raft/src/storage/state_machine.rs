@@ -18,9 +18,8 @@ use parking_lot::Mutex;
 use semel_core::{id::Time, limits, planted};
 use semel_records::codec::Entry;
 use semel_runtime::{
-    fatal,
+    blocking_pool, fatal,
     metrics::{Metrics, gauge_value},
-    work,
 };
 use semel_storage::{
     disk::{Disk, Space},
@@ -48,7 +47,7 @@ use crate::{
 
 /// How soon a snapshot is wanted.
 #[derive(Clone, Copy)]
-pub(crate) enum Haste {
+pub(crate) enum Urgency {
     /// The core waits for it, or it takes the place of a lost one.
     AtOnce,
     /// Calls go first.
@@ -213,7 +212,7 @@ impl StateMachine {
         if newest.is_some() || !self.snapshots.is_one_lost() || applied.is_none() {
             return newest.map(|file| self.core_snapshot(file)).transpose();
         }
-        match self.write_snapshot(Haste::AtOnce) {
+        match self.write_snapshot(Urgency::AtOnce) {
             Err(error) if self.records.is_disk_full_error(&error) => Ok(None),
             written => written.map(Some),
         }
@@ -226,17 +225,17 @@ impl StateMachine {
 
     /// Writes a snapshot of the state as of a flush boundary, while applying goes on. Where nothing was applied since the
     /// newest one, that one is it.
-    pub(crate) fn write_snapshot(&self, haste: Haste) -> io::Result<CoreSnapshot> {
+    pub(crate) fn write_snapshot(&self, haste: Urgency) -> io::Result<CoreSnapshot> {
         self.write_view(self.records.snapshot().map_err(io::Error::other)?, haste)
     }
 
     /// Like [`Self::write_snapshot`], but writes nothing while the store lacks the entry at `index`.
-    pub(crate) fn write_snapshot_with(&self, index: u64, haste: Haste) -> io::Result<Option<CoreSnapshot>> {
+    pub(crate) fn write_snapshot_with(&self, index: u64, haste: Urgency) -> io::Result<Option<CoreSnapshot>> {
         let view = self.records.snapshot().map_err(io::Error::other)?;
         (view.mark.index >= index).then(|| self.write_view(view, haste)).transpose()
     }
 
-    fn write_view(&self, view: View, haste: Haste) -> io::Result<CoreSnapshot> {
+    fn write_view(&self, view: View, haste: Urgency) -> io::Result<CoreSnapshot> {
         let id = applied(&view.mark);
         // A file that a start has found is read here only where it would be the answer: else that is left to the scrub, at its pace.
         let presumed = self.snapshots.newest_presumed(id.map(|id| id.index)).map_err(io::Error::other)?;
@@ -263,8 +262,8 @@ impl StateMachine {
             self.jobs.start(Jobs::SNAPSHOT).run(|| self.snapshots.build_as(&meta, &mut rows, encoding))
         };
         let built = match haste {
-            Haste::AtOnce => build(),
-            Haste::AtLeisure => snapshot::write::work_for(&self.records).at_leisure(self.space.free(), build),
+            Urgency::AtOnce => build(),
+            Urgency::AtLeisure => snapshot::write::work_for(&self.records).run_throttled(self.space.free(), build),
         };
         let metrics = &self.metrics;
         let file = built.map_err(|error| {
@@ -310,7 +309,7 @@ pub(crate) type CoreSnapshot = openraft::type_config::alias::SnapshotOf<Types, S
 
 /// Runs what blocks on the disk where that is allowed.
 async fn blocking<T: Send + 'static>(job: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    work::run(job).await.map_err(io::Error::other)?
+    blocking_pool::run(job).await.map_err(io::Error::other)?
 }
 
 impl RaftStateMachine<Types> for StateMachine {
@@ -372,7 +371,7 @@ impl RaftSnapshotBuilder<Types> for StateMachine {
             return Ok(prepared);
         }
         let this = self.clone();
-        blocking(move || this.write_snapshot(Haste::AtOnce)).await
+        blocking(move || this.write_snapshot(Urgency::AtOnce)).await
     }
 }
 

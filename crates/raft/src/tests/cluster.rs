@@ -235,7 +235,7 @@ async fn three_nodes_form_one_cluster_and_every_node_answers() {
     // The same set again, on any node, changes nothing; another set is refused.
     for id in 1..=3 {
         let again = wait_until_answered(|| cluster.node(id).init(cluster.addresses(), init())).await;
-        assert_eq!(again, Forming { cluster_id: ClusterId([2; 16]), created: false }, "node {id}");
+        assert_eq!(again, Bootstrapped { cluster_id: ClusterId([2; 16]), created: false }, "node {id}");
         let two = cluster.addresses().into_iter().filter(|(node, _)| *node == id || *node == 1).collect();
         assert!(matches!(cluster.node(id).init(two, init()).await, Err(FormError::OtherMembers)), "node {id}");
     }
@@ -403,7 +403,7 @@ async fn leadership_goes_where_it_is_sent_under_load() {
         let to = 1 + round % 3;
         // Asked of a node that mostly does not lead.
         cluster.node(1 + (round + 1) % 3).transfer(to, BY, AT_MOST).await.unwrap();
-        wait_long(|| (cluster.node(to).status().role == RoleWord::Leader).then_some(())).await;
+        wait_long(|| (cluster.node(to).status().role == NodeRole::Leader).then_some(())).await;
     }
     load.await.unwrap();
     assert_eq!(done.load(Ordering::Relaxed), 200);
@@ -477,9 +477,9 @@ async fn nodes_are_added_promoted_and_removed_and_ids_are_never_used_again() {
     follower.add(4, address.clone(), BY, AT_MOST).await.unwrap();
     let elsewhere = Addresses { peer: "127.0.0.1:1".into(), ..address.clone() };
     assert_eq!(follower.add(4, elsewhere, BY, AT_MOST).await.unwrap_err().code, Code::WrongState);
-    wait_long(|| (cluster.node(4).status().role == RoleWord::Learner).then_some(())).await;
+    wait_long(|| (cluster.node(4).status().role == NodeRole::Learner).then_some(())).await;
     follower.promote(4, BY, AT_MOST).await.unwrap();
-    wait_long(|| (cluster.node(4).status().role == RoleWord::Follower).then_some(())).await;
+    wait_long(|| (cluster.node(4).status().role == NodeRole::Follower).then_some(())).await;
     cluster.agree().await;
     // The leader itself is removed: another leads first.
     let leader = cluster.leader().await.status().node_id;
@@ -514,13 +514,13 @@ async fn a_wiped_disk_never_votes_and_is_replaced() {
     member.disk = FaultDisk::new();
     member.start().await;
     // It is contacted under the disk that it has lost.
-    wait_long(|| (cluster.node(wiped).status().role == RoleWord::WaitingForReplace).then_some(())).await;
+    wait_long(|| (cluster.node(wiped).status().role == NodeRole::WaitingForReplace).then_some(())).await;
     let refused = cluster.node(wiped).init(cluster.addresses(), init()).await.unwrap_err();
     assert!(matches!(refused, FormError::WaitingForReplace), "{refused}");
     assert!(cluster.node(wiped).propose(claim(5)).await.is_err());
     let leader = cluster.leader_among(&[wiped]).await.clone();
     done(|| leader.replace(wiped, None, true, BY, AT_MOST)).await;
-    wait_long(|| (cluster.node(wiped).status().role == RoleWord::Follower).then_some(())).await;
+    wait_long(|| (cluster.node(wiped).status().role == NodeRole::Follower).then_some(())).await;
     assert_ne!(cluster.node(wiped).status().disk_id, old);
     let done = audited(cluster.leader_among(&[wiped]).await);
     assert_eq!(done, [format!(r#"member_replaced file:1 {{"node_id":{wiped}}}"#)]);
@@ -549,7 +549,7 @@ async fn a_healthy_disk_is_not_replaced_by_a_leader_that_has_not_heard_of_it_yet
     if leader.status().node_id != restarted {
         leader.transfer(restarted, BY, AT_MOST).await.unwrap();
     }
-    wait_long(|| (cluster.node(restarted).status().role == RoleWord::Leader).then_some(())).await;
+    wait_long(|| (cluster.node(restarted).status().role == NodeRole::Leader).then_some(())).await;
     cluster.member(healthy).cut.heal();
     let refused = cluster.node(restarted).replace(healthy, None, false, BY, AT_MOST).await.unwrap_err();
     assert!(refused.detail.contains("seen within the last 10 s"), "{refused}");

@@ -63,7 +63,7 @@ async fn restored(gap: Gap) -> (Node, Fence) {
     let incoming = Incoming { cluster_id: NEW, globals, first, confirmed_time: None, rows };
     let members = BTreeMap::from([(1, addresses())]);
     let formed = node.consensus.init_restored(members, incoming).await.unwrap();
-    assert_eq!(formed, Forming { cluster_id: NEW, created: true });
+    assert_eq!(formed, Bootstrapped { cluster_id: NEW, created: true });
     (node, fence)
 }
 

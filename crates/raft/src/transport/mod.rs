@@ -2,5 +2,5 @@
 
 pub(crate) mod network;
 pub(crate) mod peer;
-pub(crate) mod roster;
+pub(crate) mod peer_tracker;
 mod transfer;

@@ -44,7 +44,7 @@ use crate::{
             link::{LinkError, send_time_max},
             member::{MemberClient, Traffic},
         },
-        roster::Peers,
+        peer_tracker::Peers,
         transfer::Sender,
     },
 };
@@ -100,7 +100,7 @@ fn unreachable(error: &LinkError) -> RPCError<Types> {
 impl NetworkClient {
     /// The member has said that it keeps this: it is held against it should it come back with less.
     fn acknowledged(&self, vote: Option<Vote>, log: Option<LogId>) {
-        self.peers.roster.acknowledged(self.client.to, vote, log);
+        self.peers.tracker.acknowledged(self.client.to, vote, log);
     }
 
     async fn asked_for_vote(&self, ask: &AskVote, is_real: bool) -> Result<VoteAnswer, RPCError<Types>> {

@@ -27,7 +27,7 @@ use crate::{
     storage::{log_store::LogStore, state_machine::SnapshotFile},
     transport::{
         peer::{link::LinkError, member::MemberClient},
-        roster::{Hold, Peers},
+        peer_tracker::{Hold, Peers},
     },
 };
 
@@ -79,7 +79,7 @@ impl Sender {
         let to = self.client.to.node_id;
         let refused = |reason: &str| LinkError::Refused { address: format!("node {to}"), reason: reason.to_owned() };
         // A snapshot replaces the member's log unseen, so their commit histories must have been compared lately.
-        let is_compared = self.peers.roster.is_reachable(to, Duration::from_millis(limits::HELLO_FRESH_MS));
+        let is_compared = self.peers.tracker.is_reachable(to, Duration::from_millis(limits::HELLO_FRESH_MS));
         if !is_compared || self.peers.history.has_diverged(self.client.to) {
             return Err(refused("it has not reported a matching commit history"));
         }
@@ -156,7 +156,7 @@ async fn hold_until_caught_up(_hold: Hold, peers: Weak<Peers>, member: NodeId, m
         sleep(PAUSE).await;
         let Some(peers) = peers.upgrade() else { return };
         let now =
-            peers.roster.remembered(member).and_then(|(_, acknowledged)| acknowledged.log).map_or(0, |id| id.index);
+            peers.tracker.remembered(member).and_then(|(_, acknowledged)| acknowledged.log).map_or(0, |id| id.index);
         if now > reached {
             (reached, moved) = (now, Instant::now());
         }

@@ -23,24 +23,24 @@ use tokio::{
 
 use super::frames::{CALM, Counted, Frames};
 use crate::{
-    kept::{Account, Share},
-    net::Proven,
+    memory_budget::{Account, Share},
+    net::Authenticated,
 };
 
 /// What a connection of HTTP/2 begins with.
 const HTTP2_BEGINS: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Shared by a connection's socket, its requests and whoever watches it.
-pub(super) struct Doing {
+pub(super) struct Activity {
     state: Mutex<State>,
     began: Instant,
     /// Whether a good credential was shown on it.
-    pub(super) proven: Arc<Proven>,
+    pub(super) proven: Arc<Authenticated>,
 }
 
 /// How long what may last on a connection.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Spans {
+pub(super) struct Timeouts {
     /// A head, from its first byte to its last.
     pub head: Duration,
     /// Nothing.
@@ -65,7 +65,7 @@ struct State {
     too_much: Option<&'static str>,
 }
 
-impl Doing {
+impl Activity {
     /// Of a connection that begins now. Its frames are counted until a good credential is shown, where one must be.
     pub(super) fn new(is_counted: bool) -> Arc<Self> {
         let now = Instant::now();
@@ -119,18 +119,18 @@ impl Doing {
     }
 
     /// Returns once something lasted too long, or too much came: what, in a word of the metrics.
-    pub(super) async fn overstays(&self, spans: Spans) -> &'static str {
+    pub(super) async fn timed_out(&self, timeouts: Timeouts) -> &'static str {
         loop {
             let now = Instant::now();
             let (mut until, mut why) = {
                 let state = self.state.lock();
                 match state.head_since {
-                    Some(since) => (since + spans.head, "head_timeout"),
-                    None if state.answering > 0 => (now + spans.head, ""),
-                    None => (state.moved + spans.idle, "idle_timeout"),
+                    Some(since) => (since + timeouts.head, "head_timeout"),
+                    None if state.answering > 0 => (now + timeouts.head, ""),
+                    None => (state.moved + timeouts.idle, "idle_timeout"),
                 }
             };
-            if let Some(span) = spans.unproven
+            if let Some(span) = timeouts.unproven
                 && !self.proven.is_proven()
                 && self.began + span < until
             {
@@ -140,7 +140,7 @@ impl Doing {
                 return why;
             }
             // A head that begins meanwhile must not wait for the end of the idle time.
-            sleep_until(until.min(now + spans.head)).await;
+            sleep_until(until.min(now + timeouts.head)).await;
         }
     }
 
@@ -173,7 +173,7 @@ impl State {
 }
 
 /// A request that is being answered.
-pub(super) struct Answering(Arc<Doing>);
+pub(super) struct Answering(Arc<Activity>);
 
 impl Drop for Answering {
     fn drop(&mut self) {
@@ -247,7 +247,7 @@ impl hyper::body::Body for Answer {
 /// A connection's socket, watched.
 pub(super) struct Watched<S> {
     socket: S,
-    doing: Arc<Doing>,
+    activity: Arc<Activity>,
     /// What was sent, as far as it matters where a frame of ours could stand: until a good credential is shown.
     sent: Option<Frames>,
     has_written: bool,
@@ -256,11 +256,11 @@ pub(super) struct Watched<S> {
 }
 
 impl<S> Watched<S> {
-    pub(super) fn new(socket: S, doing: &Arc<Doing>) -> Self {
-        let is_counted = doing.state.lock().counted.is_some();
+    pub(super) fn new(socket: S, activity: &Arc<Activity>) -> Self {
+        let is_counted = activity.state.lock().counted.is_some();
         Self {
             socket,
-            doing: Arc::clone(doing),
+            activity: Arc::clone(activity),
             sent: is_counted.then(Frames::sent),
             has_written: false,
             has_gathered: false,
@@ -271,7 +271,7 @@ impl<S> Watched<S> {
     /// answers them all at once, but the first of them wakes the connection, which would make a system call for each.
     fn poll_gathered(&mut self, context: &Context<'_>) -> Poll<()> {
         if std::mem::replace(&mut self.has_gathered, true)
-            || self.doing.state.lock().answering < limits::ANSWERS_GATHERED_FROM
+            || self.activity.state.lock().answering < limits::ANSWERS_GATHERED_FROM
         {
             return Poll::Ready(());
         }
@@ -281,9 +281,9 @@ impl<S> Watched<S> {
 
     /// Takes note of what went out: so many of these bytes.
     fn note(&mut self, slices: &[io::IoSlice<'_>], written: &io::Result<usize>) {
-        self.doing.sent();
+        self.activity.sent();
         (self.has_written, self.has_gathered) = (true, false);
-        if self.sent.is_some() && self.doing.proven.is_proven() {
+        if self.sent.is_some() && self.activity.proven.is_proven() {
             self.sent = None;
         }
         let (Some(sent), Ok(written)) = (&mut self.sent, written) else { return };
@@ -305,7 +305,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Watched<S> {
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.socket).poll_read(context, buffer))?;
         let bytes = &buffer.filled()[before..];
-        if !bytes.is_empty() && !self.doing.received(bytes) {
+        if !bytes.is_empty() && !self.activity.received(bytes) {
             // Said where it can be: a frame that is half sent would swallow it, and a full socket needs no courtesy.
             if self.sent.as_ref().is_some_and(Frames::is_between) {
                 let _ = Pin::new(&mut self.socket).poll_write(context, &CALM);
@@ -339,7 +339,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
     /// `h2` asks before its first write what it should copy together: up to 1 KiB where this says no, else up to 256 bytes, and
     /// each replay would be a write of its own.
     fn is_write_vectored(&self) -> bool {
-        self.socket.is_write_vectored() && (self.has_written || !self.doing.is_http2())
+        self.socket.is_write_vectored() && (self.has_written || !self.activity.is_http2())
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -17,7 +17,7 @@ use tokio::{sync::Notify, time::Instant};
 use crate::{
     budget::{Budget, Exhausted, Permit},
     metrics::Metrics,
-    net::{Proven, network},
+    net::{Authenticated, network},
     rate::Bucket,
 };
 
@@ -25,7 +25,7 @@ use crate::{
 pub(super) struct Guard {
     budget: Budget<IpAddr>,
     /// Connections that must authenticate, oldest first. Those that have, or have closed, are pruned lazily.
-    evictable: VecDeque<(IpAddr, Arc<Proven>, Weak<Slot>)>,
+    evictable: VecDeque<(IpAddr, Arc<Authenticated>, Weak<Slot>)>,
     rejections: Bucket,
     metrics: Option<Arc<Metrics>>,
 }
@@ -45,7 +45,7 @@ impl Guard {
 
     /// Admits a connection if there is room or another can be evicted. `proven` is `None` on a port without
     /// authentication.
-    pub(super) fn admit(&mut self, address: IpAddr, proven: Option<Arc<Proven>>) -> Option<Arc<Slot>> {
+    pub(super) fn admit(&mut self, address: IpAddr, proven: Option<Arc<Authenticated>>) -> Option<Arc<Slot>> {
         let address = network(address);
         let permit = self.budget.try_acquire(&address).or_else(|limit| {
             self.evict(address, limit);
@@ -164,7 +164,7 @@ mod tests {
         let (mut guard, _) = guard(4, 2);
         let is_taken = |place: &Slot| place.evicted().now_or_never().is_some();
         let enter = |guard: &mut Guard, text: &str| {
-            let proven = Arc::<Proven>::default();
+            let proven = Arc::<Authenticated>::default();
             guard.admit(address(text), Some(Arc::clone(&proven))).map(|place| (place, proven))
         };
         let [first, second, third, fourth] = ["10.0.0.1", "10.0.0.1", "10.0.0.2", "10.0.0.3"]

@@ -28,11 +28,11 @@ use tokio::{
 };
 
 use self::{
-    connection::{Answer, Doing, Spans, Watched},
+    connection::{Activity, Answer, Timeouts, Watched},
     guard::{Guard, Slot},
 };
 use crate::{
-    kept::{Account, Kept},
+    memory_budget::{Account, MemoryBudget},
     metrics::Metrics,
     net::{Accepted, Listener, Retires},
 };
@@ -109,7 +109,7 @@ impl Strangers {
 
 /// Answers requests on this listener, within these bounds, until `stopping` is true; then lets what runs finish, for
 /// `drain` at most. Where there are metrics, its connections are counted in them. What is known of a connection stands
-/// among the extensions of its requests: [`Shown`](crate::net::Shown), [`Proven`](crate::net::Proven), [`Retires`], its
+/// among the extensions of its requests: [`CertificateIdentity`](crate::net::CertificateIdentity), [`Authenticated`](crate::net::Authenticated), [`Retires`], its
 /// [`Account`] and an `Arc<S>`, the caller's own state for each connection.
 pub async fn serve<S, A, F>(
     listener: Box<dyn Listener>,
@@ -123,7 +123,7 @@ pub async fn serve<S, A, F>(
     F: Future<Output = Response<Body>> + Send + 'static,
 {
     let mut guard = Guard::new(bounds.connections_max, bounds.per_address_max, metrics);
-    let kept = Kept::new(bounds.kept_bytes_max);
+    let kept = MemoryBudget::new(bounds.kept_bytes_max);
     // Owns every connection: whatever is left when this function returns ends with it.
     let mut connections = JoinSet::new();
     let ends = stopping.clone();
@@ -143,8 +143,8 @@ pub async fn serve<S, A, F>(
                 }
             },
         };
-        let doing = Doing::new(!bounds.strangers.are_welcome());
-        let unproven = (!bounds.strangers.are_welcome()).then(|| Arc::clone(&doing.proven));
+        let activity = Activity::new(!bounds.strangers.are_welcome());
+        let unproven = (!bounds.strangers.are_welcome()).then(|| Arc::clone(&activity.proven));
         let Some(slot) = guard.admit(accepted.from.ip(), unproven) else {
             drop(accepted);
             let pause = guard.pause(Instant::now());
@@ -153,7 +153,7 @@ pub async fn serve<S, A, F>(
             }
             continue;
         };
-        let known = (doing, slot, kept.account());
+        let known = (activity, slot, kept.account());
         connections.spawn(connection::<S, A, F>(server.clone(), accepted, known, bounds, answer.clone(), ends.clone()));
     }
     drop(listener);
@@ -172,7 +172,7 @@ async fn stopped(stopping: &mut watch::Receiver<bool>) {
 async fn connection<S, A, F>(
     server: auto::Builder<TokioExecutor>,
     accepted: Accepted,
-    (doing, slot, account): (Arc<Doing>, Arc<Slot>, Arc<Account>),
+    (activity, slot, account): (Arc<Activity>, Arc<Slot>, Arc<Account>),
     bounds: Bounds,
     answer: A,
     mut ends: watch::Receiver<bool>,
@@ -183,9 +183,9 @@ async fn connection<S, A, F>(
 {
     let Accepted { stream, from, shown, node: _, retires } = accepted;
     let heads = bounds.heads;
-    let spans = Spans { head: heads.timeout, idle: bounds.idle, unproven: bounds.strangers.end_after() };
-    let socket = oversized::Explained::new(Watched::new(stream, &doing), &doing, heads);
-    let (requests, own) = (Arc::clone(&doing), Arc::clone(&account));
+    let timeouts = Timeouts { head: heads.timeout, idle: bounds.idle, unproven: bounds.strangers.end_after() };
+    let socket = oversized::Explained::new(Watched::new(stream, &activity), &activity, heads);
+    let (requests, own) = (Arc::clone(&activity), Arc::clone(&account));
     let state = Arc::<S>::default();
     let service = service_fn(move |mut request: Request<Incoming>| {
         let answering = requests.answering();
@@ -214,18 +214,18 @@ async fn connection<S, A, F>(
     let mut served = pin!(server.serve_connection_with_upgrades(TokioIo::new(socket), service));
     let mut abort = when_woken(async {
         tokio::select! {
-            why = doing.overstays(spans) => slot.refused(why),
+            why = activity.timed_out(timeouts) => slot.refused(why),
             () = account.is_over() => slot.refused("kept_bytes_max"),
             // The guard has counted this one.
             () = slot.evicted() => {}
         }
     });
-    let (stop, retire) = (pin!(stopped(&mut ends)), pin!(retirement(retires, &doing)));
+    let (stop, retire) = (pin!(stopped(&mut ends)), pin!(retirement(retires, &activity)));
     let mut drain = when_woken(future::select(stop, retire)).fuse();
     loop {
         tokio::select! {
             // A connection error is only counted if the client exceeded a frame limit.
-            _ = served.as_mut() => return doing.too_much().into_iter().for_each(|why| slot.refused(why)),
+            _ = served.as_mut() => return activity.too_much().into_iter().for_each(|why| slot.refused(why)),
             () = &mut abort => return,
             _ = &mut drain => served.as_mut().graceful_shutdown(),
         }
@@ -239,10 +239,10 @@ fn when_woken(future: impl Future) -> impl Future<Output = ()> + Unpin {
 }
 
 /// Returns when a connection of HTTP/2 is to be told that it takes no more. One of HTTP/1 is told with its next answer.
-async fn retirement(retires: Option<Retires>, doing: &Doing) {
+async fn retirement(retires: Option<Retires>, activity: &Activity) {
     if let Some(Retires(at)) = retires {
         time::sleep_until(at.max(Instant::now())).await;
-        if doing.is_http2() {
+        if activity.is_http2() {
             return;
         }
     }

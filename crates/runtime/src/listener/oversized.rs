@@ -17,7 +17,7 @@ use tokio::{
     time::{Sleep, sleep},
 };
 
-use super::{Heads, connection::Doing};
+use super::{Heads, connection::Activity};
 
 const HEADERS: [(header::HeaderName, &str); 2] =
     [(header::CONTENT_TYPE, "application/problem+json"), (header::CACHE_CONTROL, "no-store")];
@@ -51,7 +51,7 @@ fn document(Heads { bytes_max, fields_max, .. }: Heads) -> String {
 /// A socket that replaces the empty 431 or 414 which hyper's HTTP/1 parser sends by itself. Hyper has no hook for it.
 pub(super) struct Explained<S> {
     socket: S,
-    doing: Arc<Doing>,
+    activity: Arc<Activity>,
     limits: Heads,
     unsent: Bytes,
     /// Set once a response was replaced. Closing with unread input would reset the connection and lose the response.
@@ -59,14 +59,14 @@ pub(super) struct Explained<S> {
 }
 
 impl<S> Explained<S> {
-    pub(super) fn new(socket: S, doing: &Arc<Doing>, limits: Heads) -> Self {
-        Self { socket, doing: Arc::clone(doing), limits, unsent: Bytes::new(), linger: None }
+    pub(super) fn new(socket: S, activity: &Arc<Activity>, limits: Heads) -> Self {
+        Self { socket, activity: Arc::clone(activity), limits, unsent: Bytes::new(), linger: None }
     }
 
     fn replaces(&mut self, bytes: &[u8]) -> bool {
         let is_rejection = (bytes.starts_with(b"HTTP/1.1 431 ") || bytes.starts_with(b"HTTP/1.1 414 "))
             && bytes.ends_with(b"\r\n\r\n")
-            && self.doing.is_reading_head();
+            && self.activity.is_reading_head();
         if is_rejection {
             let headers = HEADERS.map(|(name, value)| format!("{name}: {value}\r\n")).concat();
             let body = document(self.limits);

@@ -23,7 +23,7 @@ use semel_core::id::{NodeId, Time};
 use tokio::sync::watch;
 
 use super::{TlsError, certificates, identity, peers::AnyName, private_key, provider, unfit, versions, without_bom};
-use crate::{clock::Clock, key_permissions, net::Shown};
+use crate::{clock::Clock, key_permissions, net::CertificateIdentity};
 
 /// Where the certificates of a listener are. PEM, the own certificate first.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -273,7 +273,7 @@ impl Certificates {
 
     /// Whom a client's certificate names. The proxy must tell all its callers apart, so there a certificate without
     /// alternative names is named by its subject.
-    pub(super) fn shown(&self, chain: &[CertificateDer<'_>]) -> Result<Shown, TlsError> {
+    pub(super) fn shown(&self, chain: &[CertificateDer<'_>]) -> Result<CertificateIdentity, TlsError> {
         let mut shown = identity::shown(chain)?;
         if self.is_for_proxy && shown.names.is_empty() && shown.uris.is_empty() {
             shown.uris.extend(identity::subject_uri(chain));
@@ -302,7 +302,7 @@ impl Certificates {
 
     /// Whether a certificate that was good when it was shown still is. What has not changed since then needs no look at its
     /// signatures.
-    pub(super) fn holds(&self, chain: &[CertificateDer<'_>], shown: &Shown, files_changed: bool) -> bool {
+    pub(super) fn holds(&self, chain: &[CertificateDer<'_>], shown: &CertificateIdentity, files_changed: bool) -> bool {
         if shown.not_after < self.clock.wall() {
             return false;
         }

@@ -6,7 +6,7 @@ use sha2::{Digest, Sha256};
 use x509_parser::{extensions::GeneralName, parse_x509_certificate};
 
 use super::{TlsError, certificates, unfit};
-use crate::net::Shown;
+use crate::net::CertificateIdentity;
 
 /// The SHA-256 fingerprint of each certificate of a PEM text, in its order. There is at least one.
 ///
@@ -21,7 +21,7 @@ pub(super) fn fingerprint(certificate: &CertificateDer<'_>) -> String {
 }
 
 /// What the first certificate of a chain says.
-pub(super) fn shown(chain: &[CertificateDer<'_>]) -> Result<Shown, TlsError> {
+pub(super) fn shown(chain: &[CertificateDer<'_>]) -> Result<CertificateIdentity, TlsError> {
     let unreadable = |reason: &str| unfit("the certificate", reason);
     let leaf = chain.first().ok_or_else(|| unreadable("there is none"))?;
     let (_, leaf) = parse_x509_certificate(leaf).map_err(|_| unreadable("it can't be read"))?;
@@ -38,7 +38,7 @@ pub(super) fn shown(chain: &[CertificateDer<'_>]) -> Result<Shown, TlsError> {
         }
     }
     let not_after = u64::try_from(leaf.validity().not_after.timestamp()).unwrap_or(0);
-    Ok(Shown { uris, names, not_after: Time(not_after.saturating_mul(1000)) })
+    Ok(CertificateIdentity { uris, names, not_after: Time(not_after.saturating_mul(1000)) })
 }
 
 /// The subject of a chain's first certificate, like `subject:CN=billing`.
@@ -53,7 +53,7 @@ pub(super) fn node_uri(cluster_name: &str, node: NodeId) -> String {
 }
 
 /// The node of this cluster that a certificate names: by exactly one URI, and one of this very form.
-pub(super) fn node_of(shown: &Shown, cluster_name: &str) -> Option<NodeId> {
+pub(super) fn node_of(shown: &CertificateIdentity, cluster_name: &str) -> Option<NodeId> {
     let [uri] = &shown.uris[..] else { return None };
     let id = uri.strip_prefix("semel://")?.strip_prefix(cluster_name)?.strip_prefix("/node/")?;
     parse_decimal(id).filter(|id| *id > 0)
@@ -67,7 +67,7 @@ mod tests {
     fn a_node_is_named_by_exactly_one_uri() {
         let named = |uris: &[&str]| {
             let uris = uris.iter().map(|uri| (*uri).to_owned()).collect();
-            node_of(&Shown { uris, names: Vec::new(), not_after: Time(0) }, "prod")
+            node_of(&CertificateIdentity { uris, names: Vec::new(), not_after: Time(0) }, "prod")
         };
         assert_eq!(named(&[&node_uri("prod", 12)]), Some(12));
         for other in [

@@ -29,7 +29,7 @@ use crate::{
     entropy,
     failures::{Cause, Failures},
     metrics::Metrics,
-    net::{Accepted, CertifiedNode, Listener, Retires, Shown, Stream},
+    net::{Accepted, CertificateIdentity, CertifiedNode, Listener, Retires, Stream},
 };
 
 /// What a listener bears.
@@ -195,7 +195,7 @@ impl Cut {
     pub(crate) fn new(
         certificates: Arc<Certificates>,
         Readings { mut judged, mut later }: Readings,
-        shown: Option<(Vec<CertificateDer<'static>>, Arc<Shown>)>,
+        shown: Option<(Vec<CertificateDer<'static>>, Arc<CertificateIdentity>)>,
         until: Option<Instant>,
     ) -> Self {
         let holds = async move {

@@ -8,7 +8,7 @@ use semel_records::codec::{
     KeyRow, KeyTable,
     keys::{KEY_RING, META_ENDED, StoreKey},
 };
-use semel_runtime::work;
+use semel_runtime::blocking_pool;
 use sha2::{Digest, Sha256};
 
 use super::{BackupError, Origin, ring::Ring};
@@ -120,7 +120,7 @@ pub fn digest(disk: &dyn Disk, path: &Path) -> Result<[u8; 32], BackupError> {
             return Ok(hash.finalize().into());
         }
         hash.update(&piece[..read]);
-        work::give_way(read);
+        blocking_pool::give_way(read);
         offset += read as u64;
         progress::report(Step::Hashing, offset, bytes);
     }

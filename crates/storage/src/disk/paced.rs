@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use semel_core::limits;
-use semel_runtime::work;
+use semel_runtime::blocking_pool;
 
 use super::{DiskError, File};
 
@@ -35,7 +35,7 @@ impl Pace {
 
     /// So many bytes more were written to the file.
     pub(super) fn written(&mut self, file: &dyn File, bytes: usize) -> Result<(), DiskError> {
-        work::give_way(bytes);
+        blocking_pool::give_way(bytes);
         self.unsynced += bytes as u64;
         if self.unsynced >= unsynced_max(self.took) {
             let began = Instant::now();

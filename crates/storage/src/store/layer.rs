@@ -17,7 +17,7 @@ use semel_records::{
     codec::{self, keys::StoreKey},
     data::{Counters, RecordRef, Row, Sealed, SinceList, Token},
 };
-use semel_runtime::work;
+use semel_runtime::blocking_pool;
 
 use super::{deadlines::Deadlines, engine::Batch, heads::Heads};
 
@@ -130,7 +130,7 @@ impl Packing {
 
     fn add_encoded(&mut self, key: StoreKey, value: Option<Bytes>) {
         let key = self.packed(|bytes| key.encode_onto(bytes));
-        work::give_way(key.len() + value.as_ref().map_or(0, Bytes::len));
+        blocking_pool::give_way(key.len() + value.as_ref().map_or(0, Bytes::len));
         self.changes.push((key, value));
     }
 

@@ -41,7 +41,7 @@ use semel_records::{
     data::{Applied, Blob, Event, Globals, RecordRef, SinceList},
     rules::{State, admin::audit},
 };
-use semel_runtime::{fatal, work};
+use semel_runtime::{blocking_pool, fatal};
 use tokio::sync::Notify;
 
 use super::{
@@ -275,7 +275,7 @@ impl Records {
         let mut inner = self.inner.write();
         let before = inner.overlay.active.bytes;
         let answers = entry.map_or_else(Vec::new, |entry| inner.overlay.apply(entry));
-        work::taken_in(inner.overlay.active.bytes.saturating_sub(before));
+        blocking_pool::taken_in(inner.overlay.active.bytes.saturating_sub(before));
         inner.mark = mark;
         if let (Some(observer), Some(entry)) = (self.observer.get(), entry) {
             observer.applied(entry, &answers, inner.overlay.globals().position);

@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 use semel_core::{id::NodeId, limits::WAL_ROOM_AGAIN};
-use semel_runtime::work::Worker;
+use semel_runtime::blocking_pool::Worker;
 use tokio::sync::oneshot;
 
 use super::{

@@ -18,7 +18,7 @@ use semel_core::{
     },
     planted,
 };
-use semel_runtime::work;
+use semel_runtime::blocking_pool;
 
 use super::{
     Measured, Purged, WalEntry,
@@ -199,7 +199,7 @@ impl Writer {
                 }
                 Step::Stopped => return,
             }
-            work::pause(dir).await;
+            blocking_pool::pause(dir).await;
         }
     }
 
@@ -351,7 +351,7 @@ impl Writer {
                 self.segment.file.sync_data()?;
             }
             self.at += self.frames.len() as u64;
-            work::taken_in(self.frames.len());
+            blocking_pool::taken_in(self.frames.len());
             if let (Some(measured), Some(began)) = (&self.measured, began) {
                 measured.syncs.inc();
                 measured.bytes.inc_by(self.frames.len() as u64);

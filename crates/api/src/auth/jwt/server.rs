@@ -10,7 +10,7 @@ use std::{
 use http::{HeaderValue, header};
 use reqwest::{Client, Url, redirect};
 use semel_core::limits::JWKS_BYTES_MAX;
-use semel_runtime::{tls::Trust, work};
+use semel_runtime::{blocking_pool, tls::Trust};
 use serde_json::Value;
 
 use super::{error::quote, file::read_file, settings::IssuerSettings};
@@ -87,7 +87,7 @@ impl Server {
     async fn get(&self, url: &Url) -> Result<Vec<u8>, String> {
         // The CA bundle and the bearer token are read for every request, because both are rotated.
         let (this, target) = (self.clone(), url.clone());
-        let prepared = work::run(move || (this.client(&target), this.authorization(&target))).await;
+        let prepared = blocking_pool::run(move || (this.client(&target), this.authorization(&target))).await;
         let (client, authorization) = prepared.map_err(|error| error.to_string())?;
         let mut request = client?.get(url.clone()).header(header::ACCEPT, "application/json, application/jwk-set+json");
         if let Some(value) = authorization? {

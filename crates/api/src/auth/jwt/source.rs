@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use semel_core::limits::JWKS_BYTES_MAX;
-use semel_runtime::work;
+use semel_runtime::blocking_pool;
 
 #[cfg(feature = "jwks-url")]
 use super::server::Server;
@@ -36,7 +36,9 @@ impl KeySource {
     pub(super) async fn fetch(&self) -> Result<KeySet, String> {
         let fetch = async {
             match self.clone() {
-                Self::File(path) => work::run(move || read_keys(&path)).await.map_err(|error| error.to_string())?,
+                Self::File(path) => {
+                    blocking_pool::run(move || read_keys(&path)).await.map_err(|error| error.to_string())?
+                }
                 #[cfg(feature = "jwks-url")]
                 Self::Server(server) => server.fetch().await,
             }

@@ -251,9 +251,9 @@ pub(crate) enum NodeState {
     /// In no cluster, and promised to one.
     Promised,
     /// It has a log, and waits until a quorum has vouched for it.
-    Unvouched,
+    Rejoining,
     /// It takes part.
-    Taking,
+    Active,
     /// Its directory isn't the one that the others know: an operator has to say what becomes of it.
     WaitingForReplace,
     /// Its directory was put aside, and it waits to be healed.
@@ -264,8 +264,8 @@ impl NodeState {
     const ALL: [(Self, u8); 6] = [
         (Self::Unformed, 1),
         (Self::Promised, 2),
-        (Self::Unvouched, 3),
-        (Self::Taking, 4),
+        (Self::Rejoining, 3),
+        (Self::Active, 4),
         (Self::WaitingForReplace, 5),
         (Self::Damaged, 6),
     ];

@@ -88,7 +88,7 @@ pub(super) struct Key {
     pub shared: bool,
 }
 
-/// What a batch has in flight until it is passed to [`Fair::release`].
+/// What a batch has in flight until it is passed to [`FairQueue::release`].
 pub(super) struct Usage {
     route: Route,
     total: Size,
@@ -135,7 +135,7 @@ impl<T> TenantQueue<T> {
 }
 
 /// The queues of all tenants.
-pub(super) struct Fair<T> {
+pub(super) struct FairQueue<T> {
     bounds: Bounds,
     /// Tenants with commands queued or in flight.
     tenants: HashMap<Key, TenantQueue<T>>,
@@ -146,7 +146,7 @@ pub(super) struct Fair<T> {
     slots: [usize; 2],
 }
 
-impl<T> Fair<T> {
+impl<T> FairQueue<T> {
     pub(super) fn new(bounds: Bounds) -> Self {
         Self { bounds, tenants: HashMap::new(), waiting: VecDeque::new(), queued: Size::default(), slots: [0; 2] }
     }

@@ -1,4 +1,4 @@
-//! The proposal queue: [`Fair`] behind a lock, between the callers and the proposer.
+//! The proposal queue: [`FairQueue`] behind a lock, between the callers and the proposer.
 //!
 //! Callers push straight into their tenant's queue. A channel in between could be filled by one tenant.
 
@@ -23,7 +23,7 @@ use semel_records::{
 use tokio::sync::{Notify, oneshot, watch};
 
 use super::{
-    fair::{Bounds, Fair, Key, Route, Usage},
+    fair::{Bounds, FairQueue, Key, Route, Usage},
     unavailable, unknown,
 };
 
@@ -73,13 +73,13 @@ struct Shared {
 }
 
 struct State {
-    fair: Fair<Queued>,
+    fair: FairQueue<Queued>,
     ticks: Vec<Reply<()>>,
     is_closed: bool,
 }
 
 pub(super) fn queue(bounds: Bounds) -> (Queue, Receiver) {
-    let state = Mutex::new(State { fair: Fair::new(bounds), ticks: Vec::new(), is_closed: false });
+    let state = Mutex::new(State { fair: FairQueue::new(bounds), ticks: Vec::new(), is_closed: false });
     let shared = Arc::new(Shared { state, pushed: Notify::new(), released: Notify::new() });
     (Queue(Arc::clone(&shared)), Receiver(shared))
 }
@@ -169,7 +169,7 @@ impl Receiver {
         self.0.released.notified().await;
     }
 
-    pub(super) fn check(&self, condition: impl FnOnce(&Fair<Queued>) -> bool) -> bool {
+    pub(super) fn check(&self, condition: impl FnOnce(&FairQueue<Queued>) -> bool) -> bool {
         condition(&self.0.state.lock().fair)
     }
 

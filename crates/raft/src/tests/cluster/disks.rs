@@ -52,7 +52,7 @@ async fn after_the_death_of_all_one_alone_waits_and_two_go_on() {
     assert!(alone.has_log());
     tokio::time::sleep(Duration::from_millis(2500)).await;
     let status = alone.status();
-    assert_eq!((status.role, status.leader_id), (RoleWord::Follower, None), "no timer ends the waiting");
+    assert_eq!((status.role, status.leader_id), (NodeRole::Follower, None), "no timer ends the waiting");
     assert_eq!(status.cluster_id, Some(ClusterId([2; 16])));
     assert_eq!(alone.propose(claim(1)).await.unwrap_err().code, Code::Unavailable);
     assert!(alone.shared.running.load().is_none(), "there is nothing that could vote");
@@ -84,8 +84,8 @@ async fn a_disk_of_yesterday_is_put_aside_and_healed() {
     let is_voter = || {
         let status = cluster.node(id).status();
         let member = status.members.iter().find(|member| member.node_id == id)?;
-        let votes = member.standing == MemberStanding::Voter && member.member.disk_id == new;
-        (votes && status.role == RoleWord::Follower).then_some(())
+        let votes = member.standing == MembershipState::Voter && member.member.disk_id == new;
+        (votes && status.role == NodeRole::Follower).then_some(())
     };
     wait_long(is_voter).await;
     // Until the change is through, both sets of voters have to agree.
@@ -126,7 +126,7 @@ async fn a_leaders_disk_of_yesterday_is_put_aside_though_only_one_member_can_tel
     let last = cluster.node(leader).status().last_log;
     let others: Vec<NodeId> = (1..=3).filter(|id| *id != leader).collect();
     let is_remembered = || {
-        let (_, acknowledged) = cluster.node(others[0]).shared.peers.roster.remembered(leader)?;
+        let (_, acknowledged) = cluster.node(others[0]).shared.peers.tracker.remembered(leader)?;
         (acknowledged.log.map(|id| id.index) >= last).then_some(())
     };
     wait_long(is_remembered).await;
@@ -178,7 +178,7 @@ async fn a_bit_flipped_in_a_sealed_segment_of_one_node_is_found_and_healed() {
     member.start().await;
     let healed = wait_long(|| cluster.members.iter().find(|m| m.id == id)?.disk_id().filter(|disk| Some(*disk) != old));
     healed.await;
-    wait_long(|| (cluster.node(id).status().role == RoleWord::Follower).then_some(())).await;
+    wait_long(|| (cluster.node(id).status().role == NodeRole::Follower).then_some(())).await;
     cluster.claim(1).await;
     cluster.agree().await;
     assert!(cluster.has_set_aside(id));
@@ -259,7 +259,7 @@ async fn what_is_meant_for_the_old_disk_is_not_heard_by_the_new_one() {
     assert!(refused.message().contains("disk"), "{refused}");
     assert!(shared.admit(&envelope).await.is_err());
     // It is healed all the same.
-    wait_long(|| (cluster.node(id).status().role == RoleWord::Follower).then_some(())).await;
+    wait_long(|| (cluster.node(id).status().role == NodeRole::Follower).then_some(())).await;
     assert_ne!(cluster_disk(&cluster, id), Some(identity.disk_id));
 }
 
@@ -349,7 +349,7 @@ async fn what_another_cluster_left_is_put_aside_only_when_an_operator_says_so() 
     let id = cluster.leader_among(&[1]).await.status().node_id;
     assert_ne!(id, 1);
     // The first word of a member ends its own cluster: it neither votes nor serves, in whichever.
-    wait_long(|| (cluster.node(1).status().role == RoleWord::WaitingForReplace).then_some(())).await;
+    wait_long(|| (cluster.node(1).status().role == NodeRole::WaitingForReplace).then_some(())).await;
     assert_eq!(cluster.node(1).propose(claim(1)).await.unwrap_err().code, Code::Unavailable);
     assert_eq!(cluster.node(1).read_barrier().await.unwrap_err().code, Code::Unavailable);
     // Earlier tries of the replacement get this far before they time out.
@@ -381,7 +381,7 @@ async fn a_log_that_vanished_is_no_new_beginning() {
         member.start().await;
         let healed = || cluster.members.iter().find(|m| m.id == id)?.disk_id().filter(|disk| Some(*disk) != old);
         wait_long(healed).await;
-        wait_long(|| (cluster.node(id).status().role == RoleWord::Follower).then_some(())).await;
+        wait_long(|| (cluster.node(id).status().role == NodeRole::Follower).then_some(())).await;
         assert!(is_in_progress(&cluster.claim(1).await));
         cluster.agree().await;
     }
@@ -403,12 +403,12 @@ async fn a_damaged_promise_keeps_nobody_from_starting() {
         assert!(member.disk.flip_bit(Path::new(DIR).join("promise"), 20, 3));
         member.start().await;
         assert!(member.disk.contents(Path::new(DIR).join("promise.damaged")).is_some());
-        let role = if keeps_log { RoleWord::Follower } else { RoleWord::WaitingForReplace };
+        let role = if keeps_log { NodeRole::Follower } else { NodeRole::WaitingForReplace };
         wait_long(|| (cluster.node(id).status().role == role).then_some(())).await;
         if !keeps_log {
             let leader = cluster.leader_among(&[id]).await.clone();
             done(|| leader.replace(id, None, true, BY, AT_MOST)).await;
-            wait_long(|| (cluster.node(id).status().role == RoleWord::Follower).then_some(())).await;
+            wait_long(|| (cluster.node(id).status().role == NodeRole::Follower).then_some(())).await;
         }
         assert!(is_in_progress(&cluster.claim(1).await));
         cluster.agree().await;
@@ -421,9 +421,9 @@ async fn an_init_that_broke_off_before_the_first_entry_goes_on_after_a_restart()
     let mut cluster = Cluster::unformed(3).await;
     let shared = Arc::clone(&cluster.node(1).shared);
     let addresses = cluster.addresses();
-    let founders = crate::cluster::forming::founders(&addresses);
+    let founders = crate::cluster::bootstrap::founders(&addresses);
     let Init { lineage_id, cluster_id, .. } = init();
-    let plan = crate::cluster::forming::Plan { lineage_id, cluster_id, founders };
+    let plan = crate::cluster::bootstrap::Plan { lineage_id, cluster_id, founders };
     shared.collect_promises(&plan).await.unwrap();
     let promise = shared.standing.lock().promise.clone().unwrap();
     drop(shared);
@@ -433,7 +433,7 @@ async fn an_init_that_broke_off_before_the_first_entry_goes_on_after_a_restart()
         .unwrap();
     cluster.member(1).start().await;
     let formed = wait_until_answered(|| cluster.node(1).init(addresses.clone(), init())).await;
-    assert_eq!(formed, Forming { cluster_id, created: true });
+    assert_eq!(formed, Bootstrapped { cluster_id, created: true });
     cluster.leader().await.propose(open_tenant()).await.unwrap().answer.unwrap();
     cluster.claim(1).await;
     cluster.agree().await;
@@ -493,7 +493,7 @@ async fn a_damaged_copy_of_a_replaced_disk_waits_for_an_operator() {
     member.kill(true).await;
     member.disk = copy;
     member.start().await;
-    wait_long(|| (cluster.node(id).status().role == RoleWord::WaitingForReplace).then_some(())).await;
+    wait_long(|| (cluster.node(id).status().role == NodeRole::WaitingForReplace).then_some(())).await;
     let leader = cluster.leader_among(&[id]).await;
     done(|| leader.replace(id, None, true, BY, AT_MOST)).await;
     cluster.claim(2).await;

@@ -63,7 +63,7 @@ async fn one_bad_clock_of_three_neither_rushes_nor_stops_nor_turns_time_back() {
     let next = cluster.follower().await.status().node_id;
     cluster.member(next).clock.set(HOUR_MS);
     cluster.leader().await.transfer(next, BY, AT_MOST).await.unwrap();
-    wait_long(|| (cluster.node(next).status().role == RoleWord::Leader).then_some(())).await;
+    wait_long(|| (cluster.node(next).status().role == NodeRole::Leader).then_some(())).await;
     let off = off_ms(&cluster, 99).await;
     assert!(off.abs() < 5000, "the new leader's clock is an hour ahead, and time is off by {off} ms");
     let shown = wait_long(|| {
@@ -116,7 +116,7 @@ async fn no_member_is_removed_beside_one_that_has_just_died() {
     let mut others = (1..=3).filter(|id| *id != leader.status().node_id);
     let (dead, removed) = (others.next().unwrap(), others.next().unwrap());
     // The leader has just heard it.
-    wait_long(|| leader.shared.peers.roster.is_reachable(dead, Duration::from_millis(500)).then_some(())).await;
+    wait_long(|| leader.shared.peers.tracker.is_reachable(dead, Duration::from_millis(500)).then_some(())).await;
     cluster.member(dead).kill(true).await;
     let refused = leader.remove(removed, false, BY, AT_MOST).await.unwrap_err();
     assert!(refused.code == Code::WrongState && refused.detail.contains("not form a majority"), "{refused}");
@@ -132,7 +132,7 @@ async fn a_node_knows_whether_it_is_cut_off() {
     let follower = cluster.follower().await.clone();
     // Whoever has passed a barrier is in touch, also where it has not been told anything by itself yet.
     follower.read_barrier().await.unwrap();
-    follower.shared.peers.roster.forget_all();
+    follower.shared.peers.tracker.forget_all();
     assert!(follower.is_in_touch());
     let has_heard = |node: &Consensus| !has_just_begun(node) && node.hears_quorum();
     wait_long(|| cluster.live().map(Member::consensus).all(has_heard).then_some(())).await;
@@ -155,7 +155,7 @@ async fn a_node_that_has_heard_nobody_yet_is_cut_off_only_after_a_while() {
     let node = cluster.node(1);
     node.init(cluster.addresses(), init()).await.unwrap();
     cluster.members[0].cut.cut();
-    node.shared.peers.roster.forget_all();
+    node.shared.peers.tracker.forget_all();
     wait_long(|| (!node.hears_quorum()).then_some(())).await;
     assert!(!has_just_begun(node));
 }
@@ -217,11 +217,11 @@ async fn a_promotion_is_not_reported_until_it_is_committed() {
         () = wait_long(|| running.members.voters().contains(&id).then_some(())) => {}
     }
     let standing = || leader.status().members.iter().find(|member| member.node_id == id).unwrap().standing;
-    assert_eq!(standing(), MemberStanding::Learner);
+    assert_eq!(standing(), MembershipState::Learner);
     assert!(leader.promote(id, BY, Duration::from_millis(100)).await.is_err());
 
     cluster.member(id).start().await;
-    wait_long(|| (standing() == MemberStanding::Voter).then_some(())).await;
+    wait_long(|| (standing() == MembershipState::Voter).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -233,9 +233,9 @@ async fn a_node_whose_add_was_undone_keeps_running_and_can_be_added_again() {
     leader.add(2, addresses.clone(), BY, AT_MOST).await.unwrap();
     cluster.agree().await;
     leader.running().unwrap().changes.leave(2).await.unwrap();
-    let (roster, is_removed) = (&joining.shared.peers.roster, || *joining.shared.removed.borrow());
-    let has_heard = || roster.heard(1).is_some_and(|heard| heard.hello.membership.nodes().count() == 1);
-    roster.wanted.notify_one();
+    let (tracker, is_removed) = (&joining.shared.peers.tracker, || *joining.shared.removed.borrow());
+    let has_heard = || tracker.heard(1).is_some_and(|heard| heard.hello.membership.nodes().count() == 1);
+    tracker.wanted.notify_one();
     wait_long(|| (has_heard() || is_removed()).then_some(())).await;
     assert!(!is_removed());
     leader.add(2, addresses, BY, AT_MOST).await.unwrap();

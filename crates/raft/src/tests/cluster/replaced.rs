@@ -29,7 +29,7 @@ async fn what_several_others_left_is_told_and_can_be_replaced() {
     wait_long(|| {
         let status = leader.status();
         let instead = status.members.iter().find(|member| member.node_id == id)?.instead;
-        (instead == Some(RoleWord::WaitingForReplace)).then_some(())
+        (instead == Some(NodeRole::WaitingForReplace)).then_some(())
     })
     .await;
     assert_eq!(cluster.node(id).propose(claim(1)).await.unwrap_err().code, Code::Unavailable);
@@ -49,7 +49,7 @@ async fn a_replacement_that_broke_off_is_finished_by_the_node_itself() {
     member.kill(false).await;
     member.disk = FaultDisk::new();
     member.start().await;
-    wait_long(|| (cluster.node(wiped).status().role == RoleWord::WaitingForReplace).then_some(())).await;
+    wait_long(|| (cluster.node(wiped).status().role == NodeRole::WaitingForReplace).then_some(())).await;
     let leader = cluster.leader_among(&[wiped]).await.clone();
     // Too short for the new disk to catch up: it stays a learner.
     let refused = leader.replace(wiped, None, true, BY, Duration::from_millis(1)).await.unwrap_err();
@@ -58,9 +58,9 @@ async fn a_replacement_that_broke_off_is_finished_by_the_node_itself() {
         let member = status.members.iter().find(|member| member.node_id == wiped)?;
         Some(member.standing)
     };
-    assert_eq!(standing(&leader.status()), Some(MemberStanding::Learner));
-    wait_long(|| (standing(&leader.status()) == Some(MemberStanding::Voter)).then_some(())).await;
-    wait_long(|| (cluster.node(wiped).status().role == RoleWord::Follower).then_some(())).await;
+    assert_eq!(standing(&leader.status()), Some(MembershipState::Learner));
+    wait_long(|| (standing(&leader.status()) == Some(MembershipState::Voter)).then_some(())).await;
+    wait_long(|| (cluster.node(wiped).status().role == NodeRole::Follower).then_some(())).await;
     // Whoever had asked for it asks again, and is told that it is done; another replacement of a disk that is there is refused.
     leader.replace(wiped, None, false, BY, AT_MOST).await.unwrap();
     assert_eq!(leader.replace(wiped, None, false, BY, AT_MOST).await.unwrap_err().code, Code::WrongState);
@@ -78,14 +78,14 @@ async fn a_new_disk_that_fails_while_it_learns_can_be_replaced_and_votes_then() 
     member.kill(false).await;
     member.disk = FaultDisk::new();
     member.start().await;
-    wait_long(|| (cluster.node(id).status().role == RoleWord::WaitingForReplace).then_some(())).await;
+    wait_long(|| (cluster.node(id).status().role == NodeRole::WaitingForReplace).then_some(())).await;
     let leader = cluster.leader_among(&[id]).await.clone();
     leader.replace(id, None, true, BY, Duration::from_millis(1)).await.unwrap_err();
     // Nobody goes on with it meanwhile.
     let running = leader.shared.running.load_full().unwrap();
     let alone = running.changes.changing.lock().await;
     let standing = || leader.status().members.iter().find(|member| member.node_id == id).map(|member| member.standing);
-    assert_eq!(standing(), Some(MemberStanding::Learner));
+    assert_eq!(standing(), Some(MembershipState::Learner));
     let shared = &cluster.node(id).shared;
     let learner = wait_long(|| shared.running.load_full()).await;
     {
@@ -96,13 +96,13 @@ async fn a_new_disk_that_fails_while_it_learns_can_be_replaced_and_votes_then() 
         learner.shutdown().await;
     }
     let is_told = || {
-        let heard = leader.shared.peers.roster.heard(id)?;
+        let heard = leader.shared.peers.tracker.heard(id)?;
         (heard.hello.state == NodeState::WaitingForReplace).then_some(())
     };
     wait_long(is_told).await;
     drop(alone);
     done(|| leader.replace(id, None, false, BY, AT_MOST)).await;
-    wait_long(|| (standing() == Some(MemberStanding::Voter)).then_some(())).await;
+    wait_long(|| (standing() == Some(MembershipState::Voter)).then_some(())).await;
     cluster.agree().await;
 }
 
@@ -121,7 +121,7 @@ async fn who_was_away_while_a_disk_was_replaced_follows_it_as_its_leader() {
     member.kill(false).await;
     member.disk = FaultDisk::new();
     member.start().await;
-    wait_long(|| (cluster.node(replaced).status().role == RoleWord::WaitingForReplace).then_some(())).await;
+    wait_long(|| (cluster.node(replaced).status().role == NodeRole::WaitingForReplace).then_some(())).await;
     done(|| cluster.node(leader).replace(replaced, None, true, BY, AT_MOST)).await;
     done(|| cluster.node(leader).transfer(replaced, BY, AT_MOST)).await;
     cluster.member(away).cut.heal();
@@ -161,7 +161,7 @@ async fn a_late_word_of_a_replacement_does_not_take_the_new_disk() {
         let answer = cluster.node(id).shared.promise(late.clone(), lost).await;
         assert!(matches!(answer, PromiseAnswer::Refused { .. }), "{answer:?}");
         // It votes already, and may not have heard so.
-        wait_long(|| (cluster.node(id).status().role == RoleWord::Follower).then_some(())).await;
+        wait_long(|| (cluster.node(id).status().role == NodeRole::Follower).then_some(())).await;
         assert_eq!(cluster.node(id).status().disk_id, Some(new));
     }
 }
@@ -190,7 +190,7 @@ async fn a_disk_that_came_a_moment_ago_is_not_taken_for_a_lost_one() {
     let (cluster_id, from, hello) = cluster.node(id).shared.hello(leader.status().node_id);
     let from = End { disk_id: DiskId([0xd1; 16]), ..from };
     let envelope = Envelope { version: PEER_VERSION, cluster_id, from, to: shared.ends().1 };
-    shared.peers.roster.note(shared.options.clock.monotonic(), &envelope, hello);
+    shared.peers.tracker.note(shared.options.clock.monotonic(), &envelope, hello);
     let refused = leader.replace(id, None, false, BY, AT_MOST).await.unwrap_err();
     assert!(refused.detail.contains("seen within the last 10 s"), "{refused}");
     assert_eq!(cluster.node(id).status().disk_id, disk);
@@ -222,7 +222,7 @@ async fn a_node_that_does_not_know_the_leader_is_healed() {
     member.disk = FaultDisk::new();
     options(Arc::new(member.disk.clone()), Path::new(DIR), member.engines.clone()).write_promise(&promise).unwrap();
     member.start().await;
-    wait_long(|| (cluster.node(id).status().role == RoleWord::Follower).then_some(())).await;
+    wait_long(|| (cluster.node(id).status().role == NodeRole::Follower).then_some(())).await;
     assert_eq!(cluster.node(id).status().disk_id, Some(promise.disk_id));
     cluster.agree().await;
 }

@@ -10,7 +10,7 @@ use super::{
 use crate::{
     base::{error::RestoreError, types::Vote},
     cluster::{
-        forming::{Plan, founders, joined},
+        bootstrap::{Plan, founders, joined},
         restore::Incoming,
     },
     storage::{
@@ -36,7 +36,7 @@ async fn a_backup_forms_a_cluster_of_three() {
     let mut cluster = Cluster::unformed(3).await;
     begin(&cluster.members[0].disk, Path::new(DIR)).unwrap();
     let formed = cluster.node(1).init_restored(cluster.addresses(), incoming).await.unwrap();
-    assert_eq!(formed, Forming { cluster_id: NEW, created: true });
+    assert_eq!(formed, Bootstrapped { cluster_id: NEW, created: true });
     assert!(is_indeterminate(&cluster.claim(1).await) && is_indeterminate(&cluster.claim(2).await));
     cluster.agree().await;
     for id in 1..=3 {
@@ -60,7 +60,7 @@ async fn where_a_member_is_not_there_or_formed_elsewhere_nothing_is_restored() {
     cluster.member(3).kill(false).await;
     let missing = cluster.node(1).init_restored(cluster.addresses(), incoming).await.unwrap_err();
     assert!(matches!(missing, FormError::Unreachable { node_id: 3, .. }), "{missing}");
-    assert!((1..=2).all(|id| !cluster.node(id).has_log() && cluster.node(id).status().role == RoleWord::Unformed));
+    assert!((1..=2).all(|id| !cluster.node(id).has_log() && cluster.node(id).status().role == NodeRole::Unformed));
     cluster.member(3).start().await;
     let alone = BTreeMap::from([(3, cluster.members[2].addresses.clone())]);
     cluster.node(3).init(alone, init()).await.unwrap();
@@ -151,7 +151,7 @@ async fn members_that_have_not_got_the_first_command_do_not_go_on_without_it() {
     // Longer than either waits before it stands.
     let until = tokio::time::Instant::now() + Duration::from_secs(6);
     while tokio::time::Instant::now() < until {
-        assert!([2, 3].iter().all(|id| cluster.node(*id).status().role != RoleWord::Leader));
+        assert!([2, 3].iter().all(|id| cluster.node(*id).status().role != NodeRole::Leader));
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     cluster.member(1).start().await;

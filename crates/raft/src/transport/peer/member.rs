@@ -72,7 +72,7 @@ impl Links {
 }
 
 /// The connections to all nodes that this one has to do with.
-pub(crate) struct Book {
+pub(crate) struct PeerConnections {
     net: Arc<dyn Net>,
     /// Where members are, whatever is said elsewhere.
     known: BTreeMap<NodeId, Addresses>,
@@ -81,7 +81,7 @@ pub(crate) struct Book {
     links: Mutex<BTreeMap<NodeId, Arc<Links>>>,
 }
 
-impl Book {
+impl PeerConnections {
     pub(crate) fn new(net: Arc<dyn Net>, known: BTreeMap<NodeId, Addresses>) -> Self {
         Self { net, known, routes: Mutex::default(), links: Mutex::default() }
     }

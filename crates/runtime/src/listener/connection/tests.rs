@@ -9,13 +9,13 @@ use super::*;
 
 const IDLE: Duration = Duration::from_millis(1500);
 const HEAD: Duration = Duration::from_millis(300);
-const SPANS: Spans = Spans { head: HEAD, idle: IDLE, unproven: None };
+const TIMEOUTS: Timeouts = Timeouts { head: HEAD, idle: IDLE, unproven: None };
 
 /// A client's end, and the server's as it is watched.
-fn pair() -> (DuplexStream, Watched<DuplexStream>, Arc<Doing>) {
+fn pair() -> (DuplexStream, Watched<DuplexStream>, Arc<Activity>) {
     let (client, socket) = duplex(1024);
-    let doing = Doing::new(true);
-    (client, Watched::new(socket, &doing), doing)
+    let activity = Activity::new(true);
+    (client, Watched::new(socket, &activity), activity)
 }
 
 async fn pass(client: &mut DuplexStream, server: &mut Watched<DuplexStream>, bytes: &[u8]) {
@@ -26,24 +26,24 @@ async fn pass(client: &mut DuplexStream, server: &mut Watched<DuplexStream>, byt
 }
 
 /// Why it outstays, and after how long.
-async fn overstays(doing: &Doing) -> (&'static str, Duration) {
+async fn timed_out(activity: &Activity) -> (&'static str, Duration) {
     let began = Instant::now();
-    let why = timeout(20 * IDLE, doing.overstays(SPANS)).await.unwrap_or("never");
+    let why = timeout(20 * IDLE, activity.timed_out(TIMEOUTS)).await.unwrap_or("never");
     (why, began.elapsed())
 }
 
 #[tokio::test]
 async fn a_connection_without_a_byte_is_idle() {
-    let (_client, _server, doing) = pair();
-    let (why, after) = overstays(&doing).await;
+    let (_client, _server, activity) = pair();
+    let (why, after) = timed_out(&activity).await;
     assert!(why == "idle_timeout" && after >= IDLE, "{why} {after:?}");
 }
 
 #[tokio::test]
 async fn a_head_counts_from_its_first_byte_also_after_a_pause() {
-    let (mut client, mut server, doing) = pair();
-    let watched = Arc::clone(&doing);
-    let watching = tokio::spawn(async move { overstays(&watched).await });
+    let (mut client, mut server, activity) = pair();
+    let watched = Arc::clone(&activity);
+    let watching = tokio::spawn(async move { timed_out(&watched).await });
     sleep(2 * HEAD).await;
     pass(&mut client, &mut server, b"POST /v1").await;
     sleep(HEAD / 2).await;
@@ -54,41 +54,41 @@ async fn a_head_counts_from_its_first_byte_also_after_a_pause() {
 
 #[tokio::test]
 async fn a_connection_is_idle_from_its_last_answer_on() {
-    let (mut client, mut server, doing) = pair();
+    let (mut client, mut server, activity) = pair();
     pass(&mut client, &mut server, b"POST /v1/claim HTTP/1.1\r\n\r\n").await;
-    let answering = doing.answering();
+    let answering = activity.answering();
     // What comes now is its body, however slowly, and nothing outstays while it is answered.
     pass(&mut client, &mut server, b"{}").await;
-    assert!(timeout(2 * IDLE, doing.overstays(SPANS)).await.is_err());
+    assert!(timeout(2 * IDLE, activity.timed_out(TIMEOUTS)).await.is_err());
     server.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
     drop(answering);
     // A line break too many, as some clients send it, begins no head.
     pass(&mut client, &mut server, b"\r\n").await;
-    let (why, after) = overstays(&doing).await;
+    let (why, after) = timed_out(&activity).await;
     assert!(why == "idle_timeout" && after >= IDLE - HEAD, "{why} {after:?}");
 }
 
 #[tokio::test]
 async fn half_the_preface_of_http_2_is_a_slow_head() {
-    let (mut client, mut server, doing) = pair();
+    let (mut client, mut server, activity) = pair();
     pass(&mut client, &mut server, b"PRI * HT").await;
-    assert_eq!(overstays(&doing).await.0, "head_timeout");
+    assert_eq!(timed_out(&activity).await.0, "head_timeout");
 }
 
 #[tokio::test]
 async fn frames_of_http_2_are_no_slow_head() {
-    let (mut client, mut server, doing) = pair();
+    let (mut client, mut server, activity) = pair();
     pass(&mut client, &mut server, b"PR").await;
     pass(&mut client, &mut server, b"I * HTTP/2.0\r\n\r\nSM\r\n\r\n").await;
     pass(&mut client, &mut server, b"a ping").await;
-    let (why, _) = overstays(&doing).await;
+    let (why, _) = timed_out(&activity).await;
     assert_eq!(why, "idle_timeout");
 }
 
 #[tokio::test]
 async fn without_a_credential_a_connection_ends_whatever_moves_on_it() {
-    let spans = Spans { unproven: Some(2 * HEAD), ..SPANS };
-    let (mut client, mut server, doing) = pair();
+    let timeouts = Timeouts { unproven: Some(2 * HEAD), ..TIMEOUTS };
+    let (mut client, mut server, activity) = pair();
     let began = Instant::now();
     let moving = async {
         loop {
@@ -97,19 +97,19 @@ async fn without_a_credential_a_connection_ends_whatever_moves_on_it() {
         }
     };
     let why = tokio::select! {
-        why = doing.overstays(spans) => why,
+        why = activity.timed_out(timeouts) => why,
         () = moving => "",
         () = sleep(20 * IDLE) => "never",
     };
     assert!(why == "unauthenticated_timeout" && began.elapsed() >= 2 * HEAD, "{why}");
     // While it is being refused, too: it may be made to go on for long.
-    let (_client, _server, doing) = pair();
-    let _answering = doing.answering();
-    assert_eq!(doing.overstays(spans).await, "unauthenticated_timeout");
+    let (_client, _server, activity) = pair();
+    let _answering = activity.answering();
+    assert_eq!(activity.timed_out(timeouts).await, "unauthenticated_timeout");
     // A good one, once, is enough.
-    let (_client, _server, doing) = pair();
-    doing.proven.prove();
-    assert_eq!(doing.overstays(spans).await, "idle_timeout");
+    let (_client, _server, activity) = pair();
+    activity.proven.prove();
+    assert_eq!(activity.timed_out(timeouts).await, "idle_timeout");
 }
 
 #[tokio::test]
@@ -117,19 +117,19 @@ async fn too_many_resets_without_a_credential_end_the_connection_with_a_word() {
     let reset = [0, 0, 4, 3, 0, 0, 0, 0, 1, 0, 0, 0, 8];
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     for is_proven in [false, true] {
-        let (mut client, mut server, doing) = pair();
+        let (mut client, mut server, activity) = pair();
         pass(&mut client, &mut server, preface).await;
         // Settings of its own, whole.
         server.write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0]).await.unwrap();
         if is_proven {
-            doing.proven.prove();
+            activity.proven.prove();
         }
         for _ in 0..semel_core::limits::RESETS_MAX {
             pass(&mut client, &mut server, &reset).await;
         }
         client.write_all(&reset).await.unwrap();
         let read = server.read_exact(&mut [0; 13]).await;
-        assert_eq!((read.is_ok(), doing.too_much()), (is_proven, (!is_proven).then_some("resets_max")));
+        assert_eq!((read.is_ok(), activity.too_much()), (is_proven, (!is_proven).then_some("resets_max")));
         drop(server);
         let mut sent = Vec::new();
         client.read_to_end(&mut sent).await.unwrap();
@@ -139,10 +139,10 @@ async fn too_many_resets_without_a_credential_end_the_connection_with_a_word() {
 
 #[tokio::test]
 async fn only_a_connection_of_many_requests_lets_others_run_before_it_writes() {
-    let (_client, mut server, doing) = pair();
+    let (_client, mut server, activity) = pair();
     let mut answering = Vec::new();
     for requests in 1..=limits::ANSWERS_GATHERED_FROM + 1 {
-        answering.push(doing.answering());
+        answering.push(activity.answering());
         let is_written = server.write(b"x").now_or_never().is_some();
         assert_eq!(is_written, requests < limits::ANSWERS_GATHERED_FROM);
         assert!(is_written || server.write(b"x").now_or_never().is_some(), "once is enough");

@@ -21,7 +21,7 @@ use semel_records::{
     },
     data::Globals,
 };
-use semel_runtime::work;
+use semel_runtime::blocking_pool;
 
 use super::{
     filter::{self, Filter, FilterBuilder, Probe, Sample},
@@ -119,7 +119,7 @@ impl Run {
             filter.add(&entry.key, bytes, entry.is_deletion());
             ingestion.write(entry.key, entry.stored).map_err(not_written)?;
             syncer.wrote(&dir, bytes).map_err(not_written)?;
-            work::give_way(bytes);
+            blocking_pool::give_way(bytes);
         }
         let filter = filter.finish();
         write_filter(&dir, &filter).map_err(not_written)?;

@@ -16,7 +16,7 @@ use arc_swap::ArcSwap;
 use lsm_tree::Cache;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use semel_core::limits;
-use semel_runtime::work::Long;
+use semel_runtime::blocking_pool::BackgroundJob;
 use tokio::sync::oneshot;
 
 use super::{
@@ -215,7 +215,8 @@ impl Store {
             .filter(|entry| !(drops_deletions && entry.as_ref().is_ok_and(Entry::is_deletion)));
         let bytes = inputs.iter().map(|run| run.bytes).sum();
         // Paced to end before its tier fills again.
-        Long { bytes, passes: 1, within: bytes }.at_leisure(self.free_bytes(), || self.write(tier, &mut entries))
+        BackgroundJob { bytes, passes: 1, within: bytes }
+            .run_throttled(self.free_bytes(), || self.write(tier, &mut entries))
     }
 
     fn write(&self, tier: u8, entries: Source<'_>) -> Result<Run, EngineError> {

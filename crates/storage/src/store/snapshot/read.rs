@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
 use semel_core::limits::{DISK_PIECE_BYTES, SNAPSHOT_PIECE_BYTES};
-use semel_runtime::work;
+use semel_runtime::blocking_pool;
 
 use super::{
     SnapshotError, SnapshotMeta,
@@ -159,7 +159,7 @@ impl SnapshotRows {
         let offsets = (self.offset + FRAME_HEAD_BYTES as u64..).step_by(DISK_PIECE_BYTES);
         for (piece, offset) in self.room.chunks_mut(DISK_PIECE_BYTES).zip(offsets) {
             self.file.read_exact_at(piece, offset)?;
-            work::give_way(piece.len());
+            blocking_pool::give_way(piece.len());
         }
         let content = self.room.split().freeze();
         let (kind, _) = parsed.open(content.clone()).map_err(|damage| self.damaged(damage))?;
@@ -202,7 +202,7 @@ impl SnapshotRows {
             return Err(self.damaged(Damage::Order));
         }
         key[..].clone_into(self.last_key.get_or_insert_default());
-        work::give_way(key.len() + value.len());
+        blocking_pool::give_way(key.len() + value.len());
         self.counted.rows += 1;
         self.counted.row_bytes += (key.len() + value.len()) as u64;
         Ok(Some((key, value)))

@@ -11,7 +11,7 @@ mod scrub;
 use std::{path::Path, sync::Arc};
 
 use bytes::Bytes;
-use semel_runtime::work;
+use semel_runtime::blocking_pool;
 
 use super::{
     SnapshotError, SnapshotMeta, SnapshotOwner,
@@ -91,9 +91,9 @@ fn a_snapshot_takes_as_many_passes_as_its_pace_counts_on() {
     let store = open(&FaultDisk::new()).unwrap();
     let rows: Vec<Row> = rows(2000, 1).into_iter().map(|(key, _)| (key, vec![7; 1000].into())).collect();
     let work = write::work_for(&Records::open(Arc::new(MemoryEngine::new())).unwrap());
-    let passes = work.at_leisure(u64::MAX, || {
+    let passes = work.run_throttled(u64::MAX, || {
         let built = store.build(&meta(1), engine_with(&rows).snapshot().unwrap()).unwrap();
-        work::done_at_leisure().unwrap() as f64 / built.bytes as f64
+        blocking_pool::throttled_bytes_done().unwrap() as f64 / built.bytes as f64
     });
     assert_eq!(passes.round(), work.passes as f64);
 }

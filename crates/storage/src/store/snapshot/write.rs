@@ -10,7 +10,7 @@ use semel_core::{
     },
     planted,
 };
-use semel_runtime::work::{self, Long};
+use semel_runtime::blocking_pool::{self, BackgroundJob};
 
 pub use super::compression::Encoding;
 use super::{
@@ -31,9 +31,9 @@ const COMPRESSED_CHUNK_BYTES: usize = 128 << 10;
 
 /// The work of writing these records into a file and reading that back: each byte is got through as part of a row and as part of a
 /// piece, both ways. Meanwhile the log grows by less than the file takes.
-pub fn work_for(records: &Records) -> Long {
+pub fn work_for(records: &Records) -> BackgroundJob {
     let bytes = records.disk_bytes().unwrap_or(0);
-    Long { bytes, passes: 4, within: bytes }
+    BackgroundJob { bytes, passes: 4, within: bytes }
 }
 
 /// Writes rows, which come in key order, as an uncompressed file, and syncs it. The caller verifies it.
@@ -124,7 +124,7 @@ impl RowsWriter {
             format::begin_frame(&mut self.chunk, FrameKind::Rows);
         }
         format::put_row(&mut self.chunk, key, value);
-        work::give_way(key.len() + value.len());
+        blocking_pool::give_way(key.len() + value.len());
         self.totals.rows += 1;
         self.totals.row_bytes += (key.len() + value.len()) as u64;
         if self.chunk.len() >= self.chunk_bytes {

@@ -42,7 +42,7 @@ fn append() -> Append {
 
 fn hello() -> Hello {
     Hello {
-        state: NodeState::Taking,
+        state: NodeState::Active,
         lineage_id: LineageId([0x11; 16]),
         wall: Time(1_700_000_000_000),
         vote: Some(vote(true)),

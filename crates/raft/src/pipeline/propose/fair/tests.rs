@@ -25,7 +25,7 @@ fn key(name: &str) -> Key {
 }
 
 /// Releases a batch when it is dropped.
-struct InFlight(Rc<RefCell<Fair<Item>>>, Usage);
+struct InFlight(Rc<RefCell<FairQueue<Item>>>, Usage);
 
 impl Drop for InFlight {
     fn drop(&mut self) {
@@ -34,13 +34,13 @@ impl Drop for InFlight {
 }
 
 struct Lines {
-    fair: Rc<RefCell<Fair<Item>>>,
+    fair: Rc<RefCell<FairQueue<Item>>>,
     joined: HashMap<Tenant, usize>,
 }
 
 impl Lines {
     fn new() -> Self {
-        Self { fair: Rc::new(Fair::new(BOUNDS).into()), joined: HashMap::new() }
+        Self { fair: Rc::new(FairQueue::new(BOUNDS).into()), joined: HashMap::new() }
     }
 
     /// Joins so many of these sizes; answers how many were let in.

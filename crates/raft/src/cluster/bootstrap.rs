@@ -34,8 +34,8 @@ use crate::{
         types::{Member, StoredMembership},
     },
     cluster::{
+        rejoin::Rejoining,
         shared::{Consensus, Shared},
-        vouch::Unvouched,
     },
     pipeline::propose::unavailable,
     running::{Running, members::known},
@@ -68,7 +68,7 @@ impl Consensus {
     /// # Errors
     /// Nothing is written anywhere where this node is not among the members, or one of them can't be reached, is another
     /// node, is in another cluster or promised to one; what kept the node from starting.
-    pub async fn init(&self, members: BTreeMap<NodeId, Addresses>, init: Init) -> Result<Forming, FormError> {
+    pub async fn init(&self, members: BTreeMap<NodeId, Addresses>, init: Init) -> Result<Bootstrapped, FormError> {
         let ids = (init.lineage_id, init.cluster_id);
         let first = |(lineage_id, cluster_id)| Ok(Command::Init(&Init { lineage_id, cluster_id, ..init }).into());
         self.init_by(members, ids, first).await
@@ -84,7 +84,7 @@ impl Consensus {
         members: BTreeMap<NodeId, Addresses>,
         ids: (LineageId, ClusterId),
         first: impl FnOnce((LineageId, ClusterId)) -> Result<Logged, Refusal>,
-    ) -> Result<Forming, FormError> {
+    ) -> Result<Bootstrapped, FormError> {
         let shared = &self.shared;
         let _alone = shared.forming.lock().await;
         let founders = founders(&members);
@@ -100,15 +100,15 @@ impl Consensus {
         if shared.state() == NodeState::WaitingForReplace {
             return Err(FormError::WaitingForReplace);
         }
-        let is_begun = |unvouched: &Unvouched| unvouched.has_no_membership();
-        if shared.standing.lock().unvouched.as_ref().is_some_and(is_begun) {
+        let is_begun = |rejoining: &Rejoining| rejoining.has_no_membership();
+        if shared.standing.lock().rejoining.as_ref().is_some_and(is_begun) {
             // Once the others have vouched for it, the same call goes on where the earlier one broke off.
             let refusal = unavailable("this node has restarted and is waiting for a quorum to confirm its log");
             return Err(FormError::Refused(refusal));
         }
         let hellos = shared.ask_founders(&founders).await?;
         let plan = match shared.adopted(&founders, &hellos)? {
-            Adopted::Formed(cluster_id) => return Ok(Forming { cluster_id, created: false }),
+            Adopted::Formed(cluster_id) => return Ok(Bootstrapped { cluster_id, created: false }),
             Adopted::Promised(lineage_id, cluster_id) => Plan { lineage_id, cluster_id, founders },
             Adopted::Free => Plan { lineage_id: ids.0, cluster_id: ids.1, founders },
         };
@@ -134,7 +134,7 @@ impl Consensus {
         let answers = join_all(founders.chunks(1).map(|one| self.shared.ask_founders(one))).await;
         let (own, mut is_forming) = (self.shared.ends().0, false);
         for (_, cluster_id, hello) in answers.into_iter().flatten().flatten() {
-            let is_same = matches!(hello.state, NodeState::Taking | NodeState::Unvouched)
+            let is_same = matches!(hello.state, NodeState::Active | NodeState::Rejoining)
                 && (own == cluster_id || own == ClusterId::default())
                 && (hello.founders == founders || known(&hello.membership) == founders);
             if is_same && hello.is_formed {
@@ -152,7 +152,7 @@ impl Consensus {
     ///
     /// # Errors
     /// As [`Consensus::init`].
-    pub async fn init_single(&self, addresses: Addresses, init: Init) -> Result<Forming, FormError> {
+    pub async fn init_single(&self, addresses: Addresses, init: Init) -> Result<Bootstrapped, FormError> {
         self.init(BTreeMap::from([(self.shared.options.node_id, addresses)]), init).await
     }
 
@@ -162,7 +162,7 @@ impl Consensus {
         running: &Arc<Running>,
         founders: Vec<Founder>,
         first: impl FnOnce((LineageId, ClusterId)) -> Result<Logged, Refusal>,
-    ) -> Result<Forming, FormError> {
+    ) -> Result<Bootstrapped, FormError> {
         let promise = self.shared.standing.lock().promise.clone();
         let named = promise.filter(|promise| promise.cluster_id == running.identity.cluster_id);
         let named = named.map(|promise| promise.founders).filter(|named| !named.is_empty());
@@ -201,10 +201,10 @@ impl Consensus {
         &self,
         running: &Running,
         first: impl FnOnce((LineageId, ClusterId)) -> Result<Logged, Refusal>,
-    ) -> Result<Forming, FormError> {
+    ) -> Result<Bootstrapped, FormError> {
         let Identity { lineage_id, cluster_id, .. } = running.identity;
         let until = Instant::now() + Duration::from_millis(limits::FORM_MS);
-        let formed = |created| Ok(Forming { cluster_id, created });
+        let formed = |created| Ok(Bootstrapped { cluster_id, created });
         if running.proposals.is_formed() {
             return formed(false);
         }
@@ -293,7 +293,7 @@ impl Shared {
             let elsewhere = || FormError::Elsewhere { node_id: *node_id };
             match hello.state {
                 NodeState::Unformed => {}
-                NodeState::Promised | NodeState::Taking | NodeState::Unvouched if hello.founders != founders => {
+                NodeState::Promised | NodeState::Active | NodeState::Rejoining if hello.founders != founders => {
                     return Err(elsewhere());
                 }
                 NodeState::Promised => match adopted {
@@ -304,7 +304,7 @@ impl Shared {
                     Adopted::Promised(..) | Adopted::Formed(_) => {}
                 },
                 // It has been contacted: whoever began the log goes on. This node has promised itself, or is not in it.
-                NodeState::Taking | NodeState::Unvouched if self.ends().0 == *cluster_id => {
+                NodeState::Active | NodeState::Rejoining if self.ends().0 == *cluster_id => {
                     adopted = Adopted::Formed(*cluster_id);
                 }
                 _ => return Err(elsewhere()),
@@ -427,7 +427,7 @@ impl Shared {
 
 /// A cluster that is formed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Forming {
+pub struct Bootstrapped {
     /// Its id.
     pub cluster_id: ClusterId,
     /// Whether it was formed by this call.

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
 /// What all connections of a port keep.
-pub struct Kept {
+pub struct MemoryBudget {
     most: usize,
     total: AtomicUsize,
     accounts: Mutex<HashMap<usize, Weak<Account>>>,
@@ -23,7 +23,7 @@ pub struct Kept {
 
 /// What one connection keeps. Its requests carry it.
 pub struct Account {
-    kept: Arc<Kept>,
+    kept: Arc<MemoryBudget>,
     state: Mutex<State>,
     ended: Notify,
 }
@@ -42,7 +42,7 @@ pub struct Share {
     bytes: usize,
 }
 
-impl Kept {
+impl MemoryBudget {
     /// At most so many bytes.
     pub fn new(most: usize) -> Arc<Self> {
         Arc::new(Self { most, total: AtomicUsize::new(0), accounts: Mutex::default() })
@@ -88,7 +88,7 @@ impl Kept {
 impl Account {
     /// Of a connection that nobody bounds.
     pub fn unbounded() -> Arc<Self> {
-        Kept::new(usize::MAX).account()
+        MemoryBudget::new(usize::MAX).account()
     }
 
     /// So much more is kept.
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn whoever_takes_nothing_makes_room() {
-        let kept = Kept::new(1000);
+        let kept = MemoryBudget::new(1000);
         let (stalled, busy, idle) = (kept.account(), kept.account(), kept.account());
         let held = stalled.keep(400);
         let mut share = busy.keep(400);
@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn whoever_keeps_little_stays_however_long_it_waits() {
-        let kept = Kept::new(1000);
+        let kept = MemoryBudget::new(1000);
         let (waiting, flood, other) = (kept.account(), kept.account(), kept.account());
         let held = (waiting.keep(20), flood.keep(580), other.keep(400));
         let more = flood.keep(1);
@@ -218,7 +218,7 @@ mod tests {
 
     #[test]
     fn bytes_count_until_their_last_part_is_gone() {
-        let kept = Kept::new(1000);
+        let kept = MemoryBudget::new(1000);
         let account = kept.account();
         let whole = account.bytes(Bytes::from_static(b"0123456789"));
         let part = whole.slice(3..4);
@@ -230,7 +230,7 @@ mod tests {
 
     #[test]
     fn one_that_keeps_more_than_all_may_ends_itself() {
-        let kept = Kept::new(1000);
+        let kept = MemoryBudget::new(1000);
         let account = kept.account();
         let mut share = account.keep(10);
         share.raise_to(900);

@@ -1,7 +1,7 @@
 //! How what blocks on the disk is run. A process has one way: threads. The simulation, where one thread is all there is
 //! and time stands still while anything runs, has tasks instead: [`simulate`], before the first node starts.
 
-mod long;
+mod background;
 
 use std::{
     io,
@@ -17,8 +17,8 @@ use tokio::{
 };
 
 #[cfg(any(test, feature = "test-util"))]
-pub use self::long::done_at_leisure;
-pub use self::long::{Long, give_way, taken_in};
+pub use self::background::throttled_bytes_done;
+pub use self::background::{BackgroundJob, give_way, taken_in};
 
 /// How long a log in this directory waits before its next write: a slow disk, or one that hangs.
 pub type Delay = Box<dyn Fn(&Path) -> Duration + Send + Sync>;
@@ -106,9 +106,9 @@ impl Worker {
 
 /// A thread for tasks that must go on however many others there are: each has its turn there within a moment. In the
 /// simulation it is the one thread there is.
-pub struct Aside(Option<Runtime>);
+pub struct DedicatedRuntime(Option<Runtime>);
 
-impl Aside {
+impl DedicatedRuntime {
     /// Begins the thread, under this name.
     ///
     /// # Errors
@@ -132,7 +132,7 @@ impl Aside {
     }
 }
 
-impl Drop for Aside {
+impl Drop for DedicatedRuntime {
     /// Its tasks end with it.
     fn drop(&mut self) {
         self.0.take().into_iter().for_each(Runtime::shutdown_background);
@@ -153,7 +153,7 @@ mod tests {
         assert_eq!(hear.recv().expect("it told").as_deref(), Some("counts"));
         assert_eq!(run(|| 7).await.expect("it doesn't panic"), 7);
         assert!(run(|| panic!("on purpose")).await.is_err());
-        let aside = Aside::begin("aside").expect("there is a thread to give");
+        let aside = DedicatedRuntime::begin("aside").expect("there is a thread to give");
         let (told, hear) = tokio::sync::oneshot::channel();
         aside.spawn(async move { told.send(name()).expect("it is heard") }).await.expect("it doesn't panic");
         assert_eq!(hear.await.expect("it told").as_deref(), Some("aside"));

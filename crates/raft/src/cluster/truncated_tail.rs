@@ -30,8 +30,8 @@ use crate::{
         types::Vote,
     },
     cluster::{
+        rejoin::{PeerReport, Rejoining},
         shared::Shared,
-        vouch::{Said, Unvouched},
     },
     running::start::Options,
     storage::log_store::LogStore,
@@ -48,7 +48,7 @@ pub(crate) fn waiting_for(nodes: &[NodeId]) -> String {
 }
 
 fn leads(node: NodeId, hello: &Hello) -> bool {
-    hello.state == NodeState::Taking && hello.leader == Some(node)
+    hello.state == NodeState::Active && hello.leader == Some(node)
 }
 
 /// A vote and a log position at least as high as any that a quorum has reached with this node's help. Without enough
@@ -57,8 +57,8 @@ fn leads(node: NodeId, hello: &Hello) -> bool {
 /// Every other voter must answer, unless half of them all follow a leader that answers: any later leader would have needed
 /// one of their votes. That holds only once `old_elections_are_over`, because a missing candidate may hold the lost vote.
 pub(super) fn bound(
-    node: &Unvouched,
-    said: &BTreeMap<NodeId, Said>,
+    node: &Rejoining,
+    said: &BTreeMap<NodeId, PeerReport>,
     old_elections_are_over: bool,
 ) -> Result<Acknowledged, Vec<NodeId>> {
     let (own, newest) = (&node.identity, node.newest(said));
@@ -81,7 +81,7 @@ pub(super) fn bound(
             _ => missing.push(id),
         }
     }
-    hellos.retain(|_, hello| hello.state == NodeState::Taking && hello.vote == bound.vote);
+    hellos.retain(|_, hello| hello.state == NodeState::Active && hello.vote == bound.vote);
     let has_leader = hellos.iter().any(|(id, hello)| leads(*id, hello))
         && configs.iter().all(|voters| 2 * voters.iter().filter(|id| hellos.contains_key(id)).count() >= voters.len());
     if missing.is_empty() || (has_leader && old_elections_are_over) { Ok(bound) } else { Err(missing) }
@@ -103,7 +103,7 @@ impl Options {
 }
 
 /// Ends T3 and T4 once the log has caught up.
-pub(super) async fn catch_up(shared: Weak<Shared>, mut node: Unvouched) {
+pub(super) async fn catch_up(shared: Weak<Shared>, mut node: Rejoining) {
     while let Some(shared) = shared.upgrade() {
         let Some(running) = shared.running.load_full().filter(|running| running.identity == node.identity) else {
             return;

@@ -21,11 +21,11 @@ fn membership(index: u64, disk: u8) -> StoredMembership {
     StoredMembership::new(Some(id(1, index)), membership)
 }
 
-fn unvouched() -> Unvouched {
+fn rejoining() -> Rejoining {
     let (lineage_id, cluster_id) = (LineageId([7; 16]), ClusterId([8; 16]));
     let identity = Identity { lineage_id, cluster_id, node_id: 1, disk_id: DiskId([1; 16]) };
     let own = Acknowledged { vote: Some(vote(4)), log: Some(id(4, 90)) };
-    Unvouched { identity, own, membership: membership(5, 1), named: named(), has_cut: false }
+    Rejoining { identity, own, membership: membership(5, 1), named: named(), has_cut: false }
 }
 
 fn named() -> Vec<Founder> {
@@ -33,30 +33,30 @@ fn named() -> Vec<Founder> {
     [1, 2, 3].map(named).to_vec()
 }
 
-fn said(disk: u8, remembered: Option<Acknowledged>) -> Said {
+fn said(disk: u8, remembered: Option<Acknowledged>) -> PeerReport {
     let hello = Hello {
-        state: NodeState::Taking,
+        state: NodeState::Active,
         remembered: remembered.map(|known| (DiskId([1; 16]), known)),
         membership: membership(5, 1),
         ..Hello::default()
     };
-    Said { cluster_id: ClusterId([8; 16]), disk_id: DiskId([disk; 16]), hello }
+    PeerReport { cluster_id: ClusterId([8; 16]), disk_id: DiskId([disk; 16]), hello }
 }
 
 fn known(term: u64, index: u64) -> Option<Acknowledged> {
     Some(Acknowledged { vote: Some(vote(term)), log: Some(id(term, index)) })
 }
 
-fn judge(said: impl IntoIterator<Item = (NodeId, Said)>) -> Verdict {
-    unvouched().judge(&said.into_iter().collect())
+fn judge(said: impl IntoIterator<Item = (NodeId, PeerReport)>) -> Verdict {
+    rejoining().judge(&said.into_iter().collect())
 }
 
 #[test]
 fn a_quorum_that_remembers_nothing_more_vouches() {
     assert_eq!(judge([]), Verdict::Wait, "one of three is no quorum");
-    assert_eq!(judge([(2, said(2, None))]), Verdict::Vouched);
-    assert_eq!(judge([(3, said(3, known(4, 90)))]), Verdict::Vouched);
-    assert_eq!(judge([(3, said(3, known(3, 900)))]), Verdict::Vouched, "an entry of an earlier term is not more");
+    assert_eq!(judge([(2, said(2, None))]), Verdict::Passed);
+    assert_eq!(judge([(3, said(3, known(4, 90)))]), Verdict::Passed);
+    assert_eq!(judge([(3, said(3, known(3, 900)))]), Verdict::Passed, "an entry of an earlier term is not more");
 }
 
 #[test]
@@ -80,15 +80,15 @@ fn strangers_and_nodes_without_a_log_vouch_for_nobody() {
         assert_eq!(judge([(2, without)]), Verdict::Wait, "{state:?}");
     }
     let mut restarted = said(2, None);
-    restarted.hello.state = NodeState::Unvouched;
-    assert_eq!(judge([(2, restarted)]), Verdict::Vouched, "two that have just restarted vouch for each other");
+    restarted.hello.state = NodeState::Rejoining;
+    assert_eq!(judge([(2, restarted)]), Verdict::Passed, "two that have just restarted vouch for each other");
 }
 
 #[test]
 fn what_is_remembered_of_another_disk_says_nothing_of_this_one() {
     let mut other = said(2, known(9, 900));
     other.hello.remembered = Some((DiskId([5; 16]), known(9, 900).unwrap()));
-    assert_eq!(judge([(2, other)]), Verdict::Vouched);
+    assert_eq!(judge([(2, other)]), Verdict::Passed);
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn a_newer_membership_tells_what_became_of_this_node() {
     let remembers = said(3, known(5, 900));
     assert_eq!(judge([(2, replaced.clone()), (3, remembers)]), Verdict::Replaced, "whatever it has lost");
     replaced.hello.membership = membership(4, 77);
-    assert_eq!(judge([(2, replaced)]), Verdict::Vouched, "an older one is no news");
+    assert_eq!(judge([(2, replaced)]), Verdict::Passed, "an older one is no news");
     let member = |disk| Member { peer_addr: "p".into(), client_addr: "c".into(), disk_id: DiskId([disk; 16]) };
     let others = Membership::new(vec![BTreeSet::from([2, 3])], BTreeMap::from([(2, member(2)), (3, member(3))]));
     let mut removed = said(2, None);
@@ -110,8 +110,8 @@ fn a_newer_membership_tells_what_became_of_this_node() {
 /// A new disk learns the log from its beginning, and meets there the one that was here before it.
 #[test]
 fn what_is_not_known_yet_was_not_replaced() {
-    let learning = Unvouched { membership: membership(5, 77), ..unvouched() };
-    let judge = |said: Vec<(NodeId, Said)>| learning.judge(&said.into_iter().collect());
+    let learning = Rejoining { membership: membership(5, 77), ..rejoining() };
+    let judge = |said: Vec<(NodeId, PeerReport)>| learning.judge(&said.into_iter().collect());
     let behind = |node: u8| {
         let mut said = said(node, None);
         said.hello.membership = membership(5, 77);
@@ -124,17 +124,17 @@ fn what_is_not_known_yet_was_not_replaced() {
     };
     assert_eq!(judge(vec![]), Verdict::Wait, "nobody has said anything");
     assert_eq!(judge(vec![(2, behind(2))]), Verdict::Wait, "the other may know more");
-    assert_eq!(judge(vec![(2, behind(2)), (3, knows(3))]), Verdict::Vouched);
+    assert_eq!(judge(vec![(2, behind(2)), (3, knows(3))]), Verdict::Passed);
 }
 
 /// An empty log tells of no members: the promise does, and who has promised itself too vouches as well.
 #[test]
 fn a_node_with_an_empty_log_is_vouched_for_by_those_whom_its_promise_names() {
-    let empty = Unvouched { own: Acknowledged::default(), membership: StoredMembership::default(), ..unvouched() };
+    let empty = Rejoining { own: Acknowledged::default(), membership: StoredMembership::default(), ..rejoining() };
     assert!(empty.has_others());
-    let alone = Unvouched { named: named()[..1].to_vec(), ..empty.clone() };
+    let alone = Rejoining { named: named()[..1].to_vec(), ..empty.clone() };
     assert!(!alone.has_others());
-    let judge = |said: Vec<(NodeId, Said)>| empty.judge(&said.into_iter().collect());
+    let judge = |said: Vec<(NodeId, PeerReport)>| empty.judge(&said.into_iter().collect());
     let promised = |remembered| {
         let mut said = said(2, remembered);
         said.hello.state = NodeState::Promised;
@@ -142,7 +142,7 @@ fn a_node_with_an_empty_log_is_vouched_for_by_those_whom_its_promise_names() {
         said
     };
     assert_eq!(judge(vec![]), Verdict::Wait);
-    assert_eq!(judge(vec![(2, promised(None))]), Verdict::Vouched);
+    assert_eq!(judge(vec![(2, promised(None))]), Verdict::Passed);
     assert_eq!(judge(vec![(4, promised(None))]), Verdict::Wait, "nobody has named it");
     assert_eq!(judge(vec![(2, promised(known(1, 1)))]), Verdict::Regressed(2));
     let mut elsewhere = promised(None);
@@ -150,16 +150,16 @@ fn a_node_with_an_empty_log_is_vouched_for_by_those_whom_its_promise_names() {
     assert_eq!(judge(vec![(2, elsewhere)]), Verdict::Wait);
     // As soon as somebody tells of a membership, that one counts.
     assert_eq!(judge(vec![(2, said(2, known(4, 90)))]), Verdict::Regressed(2));
-    assert_eq!(judge(vec![(2, said(2, None))]), Verdict::Vouched);
+    assert_eq!(judge(vec![(2, said(2, None))]), Verdict::Passed);
 }
 
 /// Only of a log that holds what a restore has laid out and no more.
 #[test]
 fn who_has_only_promised_itself_vouches_for_a_restore_that_broke_off() {
-    let with_log = |term, index| Unvouched {
+    let with_log = |term, index| Rejoining {
         own: Acknowledged { vote: Some(vote(1)), log: Some(id(term, index)) },
         membership: membership(1, 1),
-        ..unvouched()
+        ..rejoining()
     };
     let promised = || {
         let mut said = said(2, None);
@@ -167,7 +167,7 @@ fn who_has_only_promised_itself_vouches_for_a_restore_that_broke_off() {
         said.hello.membership = StoredMembership::default();
         BTreeMap::from([(2, said)])
     };
-    assert_eq!(with_log(1, 2).judge(&promised()), Verdict::Vouched);
+    assert_eq!(with_log(1, 2).judge(&promised()), Verdict::Passed);
     assert_eq!(with_log(1, 3).judge(&promised()), Verdict::Wait);
     assert_eq!(with_log(2, 2).judge(&promised()), Verdict::Wait);
 }
@@ -199,27 +199,27 @@ fn the_bound_after_a_cut_covers_whatever_a_quorum_has_acknowledged() {
         let member = |node: u8| (node.into(), Member { disk_id: DiskId([node; 16]), ..Member::default() });
         let nodes: BTreeMap<NodeId, _> = (1..=size).map(member).collect();
         let members = Membership::new(vec![nodes.keys().copied().collect()], nodes).unwrap();
-        let node = Unvouched { membership: StoredMembership::new(Some(id(1, 6)), members), ..unvouched() };
+        let node = Rejoining { membership: StoredMembership::new(Some(id(1, 6)), members), ..rejoining() };
         for case in 0..1_u32 << (3 * (size - 1)) {
             let flag = |node: u8, flag: u8| (case >> (3 * (node - 2) + flag)) & 1 == 1;
             let (holds, is_up, is_running) = (|node| flag(node, 0), |node| flag(node, 1), |node| flag(node, 2));
             let answer = |node: u8| {
                 let (mut said, has) = (said(node, None), if holds(node) { known(5, 91) } else { known(4, 90) });
                 Acknowledged { vote: said.hello.vote, log: said.hello.last_log } = has.unwrap();
-                said.hello.state = if is_running(node) { NodeState::Taking } else { NodeState::Unvouched };
+                said.hello.state = if is_running(node) { NodeState::Active } else { NodeState::Rejoining };
                 said.hello.leader = (2..=size).find(|other| holds(*other) == holds(node)).map(NodeId::from);
                 (NodeId::from(node), said)
             };
             let said: BTreeMap<_, _> = (2..=size).filter(|node| is_up(*node)).map(answer).collect();
             let had_quorum = 1 + (2..=size).filter(|node| holds(*node)).count() > usize::from(size / 2);
             let serving = (2..=size).take_while(|node| holds(*node) && is_up(*node) && is_running(*node)).count();
-            match cut::bound(&node, &said, true) {
+            match truncated_tail::bound(&node, &said, true) {
                 Ok(bound) => assert!(!had_quorum || Some(bound) == known(5, 91), "{size} nodes, case {case:o}"),
                 Err(_) => {
                     assert!(!(2..=size).all(is_up) && serving * 2 < usize::from(size), "{size} nodes, case {case:o}")
                 }
             }
-            assert_eq!(cut::bound(&node, &said, false).is_ok(), (2..=size).all(is_up));
+            assert_eq!(truncated_tail::bound(&node, &said, false).is_ok(), (2..=size).all(is_up));
         }
     }
 }
@@ -227,8 +227,8 @@ fn the_bound_after_a_cut_covers_whatever_a_quorum_has_acknowledged() {
 #[test]
 fn after_a_cut_an_empty_disk_is_an_answer_and_another_cluster_is_not() {
     let bound = |cluster_id| {
-        let said = BTreeMap::from([(2, said(2, None)), (3, Said { cluster_id, ..said(0, None) })]);
-        cut::bound(&unvouched(), &said, true)
+        let said = BTreeMap::from([(2, said(2, None)), (3, PeerReport { cluster_id, ..said(0, None) })]);
+        truncated_tail::bound(&rejoining(), &said, true)
     };
     assert!(bound(ClusterId::default()).is_ok());
     assert_eq!(bound(ClusterId([9; 16])), Err(vec![3]));

@@ -37,7 +37,7 @@ use crate::{
         types::{LogId, StaticTokens, StoredMembership, Vote},
     },
     storage::{history::History, log_store::stop_if_failed},
-    transport::{network::commits::Awaiting, peer::member::Book},
+    transport::{network::commits::Awaiting, peer::member::PeerConnections},
 };
 
 /// How long [`Peers::prefer_log`] holds. It must end, because the entry may be uncommitted and since truncated.
@@ -48,8 +48,8 @@ const ROUND_TRIP_SAMPLES: usize = 5;
 
 /// The others: the way to them, and what is known of them.
 pub(crate) struct Peers {
-    pub book: Book,
-    pub roster: Roster,
+    pub book: PeerConnections,
+    pub tracker: PeerTracker,
     pub holds: Arc<Holds>,
     /// This node's long jobs, about which members ask.
     pub jobs: Arc<Jobs>,
@@ -71,11 +71,11 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    pub(crate) fn new(book: Book, roster: Roster, feature_level: u32) -> Self {
+    pub(crate) fn new(book: PeerConnections, tracker: PeerTracker, feature_level: u32) -> Self {
         let understands = AtomicU32::new(feature_level);
         Self {
             book,
-            roster,
+            tracker,
             holds: Arc::default(),
             jobs: Arc::default(),
             history: Arc::default(),
@@ -95,7 +95,7 @@ impl Peers {
     pub(crate) fn diverges(&self, member: End, hello: &Hello) -> bool {
         let has_diverged = self.history.compare(member, hello);
         if has_diverged {
-            self.roster.keep(|node| node != member.node_id);
+            self.tracker.keep(|node| node != member.node_id);
         }
         has_diverged
     }
@@ -166,7 +166,7 @@ struct Known {
 }
 
 /// What is known of the others.
-pub(crate) struct Roster {
+pub(crate) struct PeerTracker {
     clock: Arc<dyn Clock>,
     known: Mutex<Known>,
     /// Asks the round to begin at once.
@@ -177,7 +177,7 @@ pub(crate) struct Roster {
     erased: AtomicU64,
 }
 
-impl Roster {
+impl PeerTracker {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
             clock,

@@ -24,7 +24,7 @@ use crate::{
         },
         types::{StoredMembership, Vote},
     },
-    cluster::{level::awaited_voters, preference, shared::Shared, vouch::Unvouched},
+    cluster::{level::awaited_voters, preference, rejoin::Rejoining, shared::Shared},
     running::Running,
 };
 
@@ -36,7 +36,7 @@ impl Shared {
             return (running.identity.cluster_id, End { node_id, disk_id: running.identity.disk_id });
         }
         let standing = self.standing.lock();
-        if let Some(Unvouched { identity, .. }) = &standing.unvouched {
+        if let Some(Rejoining { identity, .. }) = &standing.rejoining {
             return (identity.cluster_id, End { node_id, disk_id: identity.disk_id });
         }
         match &standing.promise {
@@ -49,7 +49,7 @@ impl Shared {
     pub(crate) fn membership(&self) -> Option<StoredMembership> {
         match &*self.running.load() {
             Some(running) => Some(running.members.stored()),
-            None => self.standing.lock().unvouched.as_ref().map(|unvouched| unvouched.membership.clone()),
+            None => self.standing.lock().rejoining.as_ref().map(|rejoining| rejoining.membership.clone()),
         }
     }
 
@@ -59,21 +59,21 @@ impl Shared {
         let mut hello = Hello {
             state: self.state(),
             wall: self.options.clock.wall(),
-            disk_bytes: self.peers.roster.disk_bytes.load(Ordering::Relaxed),
+            disk_bytes: self.peers.tracker.disk_bytes.load(Ordering::Relaxed),
             entry_version: codec::FORMAT_VERSION,
             peer_version: PEER_VERSION,
             feature_level: self.peers.understands.load(Ordering::Relaxed),
             peer_addr: self.options.addresses.peer.clone(),
             client_addr: self.options.addresses.client.clone(),
-            remembered: self.peers.roster.remembered(to),
+            remembered: self.peers.tracker.remembered(to),
             keys: self.options.keys.held(),
-            erased: self.peers.roster.erased(),
+            erased: self.peers.tracker.erased(),
             extension: Some(self.extension(to)),
             ..Hello::default()
         };
         hello.is_formed = self.records.read().globals().formed.is_some();
         let standing = self.standing.lock();
-        if let Some(Unvouched { own, membership, .. }) = &standing.unvouched {
+        if let Some(Rejoining { own, membership, .. }) = &standing.rejoining {
             (hello.vote, hello.last_log) = (own.vote, own.log);
             hello.membership.clone_from(membership);
         }
@@ -140,16 +140,16 @@ impl Shared {
         if is_member && self.peers.diverges(envelope.from, &hello) {
             return;
         }
-        self.peers.roster.told_of(&hello.membership);
+        self.peers.tracker.told_of(&hello.membership);
         if is_member && !hello.moved.is_empty() {
             self.begin_moves(&membership, &hello.moved);
         }
         if is_member && self.running.load().is_some() {
             self.peers.book.understands(envelope.from.node_id, hello.peer_version);
-            self.peers.roster.told(envelope.from, &hello);
+            self.peers.tracker.told(envelope.from, &hello);
             self.learn_accounted(&hello);
-            let one_way = self.peers.roster.round_trip(envelope.from.node_id).unwrap_or_default() / 2;
-            self.peers.roster.note(self.options.clock.monotonic().saturating_sub(one_way), envelope, hello);
+            let one_way = self.peers.tracker.round_trip(envelope.from.node_id).unwrap_or_default() / 2;
+            self.peers.tracker.note(self.options.clock.monotonic().saturating_sub(one_way), envelope, hello);
         }
     }
 
@@ -165,9 +165,9 @@ impl Shared {
         let Some(running) = self.running.load_full() else { return };
         let records = Arc::clone(&self.records);
         let disk_bytes = blocking(move || records.disk_bytes().unwrap_or(0)).await;
-        self.peers.roster.disk_bytes.store(disk_bytes, Ordering::Relaxed);
+        self.peers.tracker.disk_bytes.store(disk_bytes, Ordering::Relaxed);
         let members = running.members.all();
-        self.peers.roster.keep(|node| members.contains_key(&node));
+        self.peers.tracker.keep(|node| members.contains_key(&node));
         self.peers.history.retain(|end| members.get(&end.node_id).is_some_and(|member| member.disk_id == end.disk_id));
         let settling = Arc::clone(&running);
         // It waits for a quorum, and nobody waits for it.
@@ -186,7 +186,7 @@ impl Shared {
         let is_member = answer.as_ref().is_ok_and(|(envelope, ..)| {
             envelope.from == client.to && envelope.cluster_id == running.identity.cluster_id
         });
-        self.peers.roster.note_poll(node, is_member);
+        self.peers.tracker.note_poll(node, is_member);
         match answer {
             Ok((envelope, body, round_trip)) => match Hello::decode(&body) {
                 Ok(hello) if is_member && self.peers.diverges(client.to, &hello) => {}
@@ -200,15 +200,15 @@ impl Shared {
                     self.peers.book.understands(node, hello.peer_version);
                     // Its clock was read somewhere between question and answer.
                     let at = self.options.clock.monotonic().saturating_sub(round_trip / 2);
-                    self.peers.roster.note_answer(node, round_trip, hello.wall);
+                    self.peers.tracker.note_answer(node, round_trip, hello.wall);
                     if hello.cluster_time != Time::default() {
                         running.leadership.hear(hello.cluster_time);
                         measured_by(&hello).into_iter().for_each(|measured| running.leadership.copy_measured(measured));
                     }
-                    self.peers.roster.told_of(&hello.membership);
-                    self.peers.roster.told(envelope.from, &hello);
+                    self.peers.tracker.told_of(&hello.membership);
+                    self.peers.tracker.told(envelope.from, &hello);
                     self.learn_accounted(&hello);
-                    self.peers.roster.note(at, &envelope, hello);
+                    self.peers.tracker.note(at, &envelope, hello);
                 }
                 Ok(hello) => {
                     // What is of another cluster takes no part in this one, whatever it does there.
@@ -216,7 +216,7 @@ impl Shared {
                         ![running.identity.cluster_id, ClusterId::default()].contains(&envelope.cluster_id);
                     let state = if is_elsewhere { NodeState::WaitingForReplace } else { hello.state };
                     if envelope.from.node_id == node {
-                        self.peers.roster.note_stranger(node, state);
+                        self.peers.tracker.note_stranger(node, state);
                     }
                     tracing::debug!(node, "the node at a member's address has a different disk id or cluster id");
                 }
@@ -264,7 +264,7 @@ fn fill(running: &Running, hello: &mut Hello) {
 /// this node has not learnt yet only the present leader surely knows: others may be behind, as this node is.
 fn is_left_out(identity: &Identity, own: &StoredMembership, vote: Vote, by: NodeId, hello: &Hello) -> bool {
     let told = &hello.membership;
-    let is_newer = hello.state == NodeState::Taking && own.log_id().is_some() && told.log_id() >= own.log_id();
+    let is_newer = hello.state == NodeState::Active && own.log_id().is_some() && told.log_id() >= own.log_id();
     let was_in = own.membership().get_node(&identity.node_id).is_some_and(|member| member.disk_id == identity.disk_id);
     let leads = hello.leader == Some(by) && hello.vote >= Some(vote);
     is_newer && (was_in || leads) && told.membership().get_node(&identity.node_id).is_none() && !hello.denies_removal()
@@ -286,7 +286,7 @@ pub(crate) async fn rounds(shared: Weak<Shared>) {
         }
         let Some(wanted) = shared.upgrade().map(|shared| Arc::clone(&shared.peers)) else { return };
         // Being asked for it is the other reason to begin.
-        let _ = tokio::time::timeout_at(next, wanted.roster.wanted.notified()).await;
+        let _ = tokio::time::timeout_at(next, wanted.tracker.wanted.notified()).await;
     }
 }
 
@@ -296,7 +296,7 @@ pub(crate) async fn marks(shared: Weak<Shared>) {
         tokio::time::sleep(Duration::from_millis(limits::PEER_MARKS_MS)).await;
         let Some(shared) = shared.upgrade() else { return };
         if let Some(running) = &*shared.running.load() {
-            running.write_marks(&shared.peers.roster);
+            running.write_marks(&shared.peers.tracker);
             shared.keep_known(running).await;
             let (level, understands) =
                 (running.proposals.feature_level(), shared.peers.understands.load(Ordering::Relaxed));
@@ -334,7 +334,7 @@ mod tests {
         let vote = |term| Vote { leader_id: LeaderId { term, node_id: 1 }, committed: true };
         let without = membership(5, &[(1, 1), (2, 2)]);
         let told = |leader, term| {
-            let (state, membership) = (NodeState::Taking, without.clone());
+            let (state, membership) = (NodeState::Active, without.clone());
             Hello { state, membership, leader, vote: Some(vote(term)), ..Hello::default() }
         };
         let is_left_out = |own: &StoredMembership, by, hello: &Hello| is_left_out(&identity, own, vote(4), by, hello);

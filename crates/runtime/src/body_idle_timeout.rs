@@ -29,7 +29,7 @@ pub enum Broken {
 }
 
 /// A body that fails where nothing of it comes for too long.
-pub struct Unidle<B> {
+pub struct IdleTimeoutBody<B> {
     body: B,
     broken: Arc<OnceLock<Broken>>,
     idle: Duration,
@@ -37,7 +37,7 @@ pub struct Unidle<B> {
     timer: Option<Pin<Box<Sleep>>>,
 }
 
-impl<B> Unidle<B> {
+impl<B> IdleTimeoutBody<B> {
     /// This body, which fails after so long without a piece.
     pub fn new(body: B, idle: Duration) -> Self {
         Self { body, broken: Arc::default(), idle, timer: None }
@@ -49,7 +49,7 @@ impl<B> Unidle<B> {
     }
 }
 
-impl<B> HttpBody for Unidle<B>
+impl<B> HttpBody for IdleTimeoutBody<B>
 where
     B: HttpBody<Data = Bytes> + Unpin,
     B::Error: Into<BoxError>,

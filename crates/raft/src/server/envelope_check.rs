@@ -83,7 +83,7 @@ impl Shared {
         }
         {
             let mut standing = self.standing.lock();
-            if standing.unvouched.is_some() {
+            if standing.rejoining.is_some() {
                 return Err(Status::unavailable(
                     "this node has restarted and is waiting for a quorum to confirm its log",
                 ));
@@ -160,7 +160,7 @@ fn judge(running: &Running, envelope: &Envelope) -> Result<(), Status> {
     }
     // Whoever learns the log is behind the membership that others are in: disks may have been replaced since, and the one with
     // the new disk may be the leader from whom alone this node can learn of it.
-    let is_told = || running.forward.peers.roster.is_told_of(envelope.from, *running.members.stored().log_id());
+    let is_told = || running.forward.peers.tracker.is_told_of(envelope.from, *running.members.stored().log_id());
     // A sender that isn't in the membership may be in one that this node has not learnt of yet.
     match running.members.get(envelope.from.node_id) {
         Some(member) if member.disk_id != envelope.from.disk_id && !is_told() => {

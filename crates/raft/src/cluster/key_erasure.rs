@@ -28,7 +28,7 @@ use tokio::{sync::oneshot, time::Instant};
 use crate::{
     base::blocking::blocking,
     cluster::{
-        keeping::{Keeping, keeping},
+        key_status::{KeyStatus, keeping},
         shared::Shared,
     },
     running::Running,
@@ -49,10 +49,10 @@ pub(crate) async fn erase(shared: Weak<Shared>) {
             let (disk, dir, identity) =
                 (Arc::clone(&shared.options.disk), shared.options.dir.clone(), running.identity);
             let erased = blocking(move || read(&*disk, &dir, &identity)).await.unwrap_or_default();
-            shared.peers.roster.is_erased_to(erased);
+            shared.peers.tracker.is_erased_to(erased);
             known = Some(running.identity);
         }
-        let Some(wanted) = erased_wanted(&running).filter(|wanted| *wanted > shared.peers.roster.erased()) else {
+        let Some(wanted) = erased_wanted(&running).filter(|wanted| *wanted > shared.peers.tracker.erased()) else {
             continue;
         };
         match shared.erase(&running, wanted).await {
@@ -70,7 +70,7 @@ pub(crate) async fn pace(shared: Weak<Shared>) {
         let Some(shared) = shared.upgrade() else { return };
         let Some(running) = shared.running.load_full() else { continue };
         let Some(wanted) = erased_wanted(&running) else { continue };
-        let waits = |member: &Keeping| member.is_reachable && member.erased < wanted;
+        let waits = |member: &KeyStatus| member.is_reachable && member.erased < wanted;
         while running.leadership.role().leading.is_some() && keeping(&running).iter().any(waits) {
             for _ in 0..limits::ERASE_TICKS {
                 if running.proposals.queue.tick(running.proposals.timeout).await.is_err() {
@@ -157,7 +157,7 @@ impl Shared {
         wait_out(running, "a removed file is still open", removed_files_are_closed).await?;
         let (disk, dir, identity) = (Arc::clone(&self.options.disk), self.options.dir.clone(), running.identity);
         blocking(move || write(&*disk, &dir, &identity, wanted)).await.map_err(io::Error::other)?;
-        self.peers.roster.is_erased_to(wanted);
+        self.peers.tracker.is_erased_to(wanted);
         Ok(())
     }
 }

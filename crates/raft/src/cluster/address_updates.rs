@@ -19,7 +19,7 @@ use crate::{
         types::{Member, StoredMembership},
     },
     cluster::{
-        forming::founders,
+        bootstrap::founders,
         shared::{Consensus, Shared},
     },
     pipeline::propose::{unavailable, wrong_state},
@@ -31,7 +31,7 @@ use crate::{
 const MOVE_TTL: Duration = Duration::from_secs(10);
 
 /// Members at their new addresses, each with the time at which that expires.
-pub(crate) type Moves = BTreeMap<NodeId, (Member, Instant)>;
+pub(crate) type AddressUpdates = BTreeMap<NodeId, (Member, Instant)>;
 
 fn lists(membership: &StoredMembership, node: &Founder) -> bool {
     let member = membership.membership().get_node(&node.node_id);
@@ -153,7 +153,7 @@ impl Shared {
 
     fn update_routes(&self) {
         // A node that was down during a change learns of it from the members that call it.
-        let (own, reported) = (self.membership().unwrap_or_default(), self.peers.roster.newest_membership());
+        let (own, reported) = (self.membership().unwrap_or_default(), self.peers.tracker.newest_membership());
         let is_behind = self.running.load().is_none() && reported.log_id() > own.log_id();
         self.peers.book.set_routes(self.with_moves(if is_behind { &reported } else { &own }));
     }

@@ -22,11 +22,11 @@ use crate::{
     base::blocking::blocking,
     pipeline::propose::unavailable,
     storage::state_machine::Raft,
-    transport::roster::{Peers, Roster},
+    transport::peer_tracker::{PeerTracker, Peers},
 };
 
 /// Whether there is room, here and at the others.
-pub(crate) struct Room {
+pub(crate) struct DiskGuard {
     pub node_id: NodeId,
     pub raft: Raft,
     pub space: Arc<Space>,
@@ -39,7 +39,7 @@ pub(crate) struct Room {
 
 /// How much room a node's disk has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DiskRoom {
+pub struct DiskSpace {
     /// Bytes that are free.
     pub free_bytes: u64,
     /// Bytes that are held back.
@@ -96,12 +96,12 @@ fn is_of_client(command: &Logged) -> bool {
     }
 }
 
-pub(crate) fn is_told_full(roster: &Roster, node: NodeId) -> bool {
+pub(crate) fn is_told_full(tracker: &PeerTracker, node: NodeId) -> bool {
     let within = Duration::from_millis(limits::HELLO_FRESH_MS);
-    roster.is_reachable(node, within) && roster.heard(node).is_some_and(|heard| heard.hello.disk_is_full)
+    tracker.is_reachable(node, within) && tracker.heard(node).is_some_and(|heard| heard.hello.disk_is_full)
 }
 
-impl Room {
+impl DiskGuard {
     pub(crate) fn new(
         node_id: NodeId,
         raft: Raft,
@@ -119,15 +119,15 @@ impl Room {
     }
 
     /// The figures behind it.
-    pub(crate) fn figures(&self) -> DiskRoom {
+    pub(crate) fn figures(&self) -> DiskSpace {
         let (free_bytes, reserve_bytes) = (self.space.free(), self.space.reserve());
-        DiskRoom { free_bytes, reserve_bytes, is_full: self.is_full() }
+        DiskSpace { free_bytes, reserve_bytes, is_full: self.is_full() }
     }
 
     /// Why this node takes nothing on, if it is full.
     pub(crate) fn own_refusal(&self) -> Option<Refusal> {
         self.is_full().then(|| {
-            let DiskRoom { free_bytes, reserve_bytes, .. } = self.figures();
+            let DiskSpace { free_bytes, reserve_bytes, .. } = self.figures();
             let detail = format!(
                 "the disk of node {} is full: {free_bytes} bytes are free and {reserve_bytes} are \
                      reserved; nothing was changed, and writes resume once space is freed",
@@ -162,14 +162,14 @@ impl Room {
 
     /// Entries that a quorum can't take are never decided. Asked only where somebody is known to be full.
     fn quorum_refusal(&self) -> Option<Refusal> {
-        let roster = &self.peers.roster;
+        let tracker = &self.peers.tracker;
         let metrics = self.raft.server_metrics();
         let membership = metrics.borrow_watched().membership_config.clone();
         let within = Duration::from_millis(limits::HELLO_FRESH_MS);
         let lacks = |voters: &std::collections::BTreeSet<NodeId>| {
-            let is_full = |node: &NodeId| *node != self.node_id && is_told_full(roster, *node);
+            let is_full = |node: &NodeId| *node != self.node_id && is_told_full(tracker, *node);
             let has_room = |node: &NodeId| {
-                *node == self.node_id || (roster.is_reachable(*node, within) && !is_told_full(roster, *node))
+                *node == self.node_id || (tracker.is_reachable(*node, within) && !is_told_full(tracker, *node))
             };
             voters.iter().any(is_full) && voters.iter().filter(|node| has_room(node)).count() <= voters.len() / 2
         };

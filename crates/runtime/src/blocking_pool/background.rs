@@ -23,12 +23,12 @@ thread_local! {
     static DONE: Cell<usize> = const { Cell::new(0) };
     /// When the processor is offered next.
     static NEXT: Cell<Option<Instant>> = const { Cell::new(None) };
-    static LEISURE: Cell<Option<Leisure>> = const { Cell::new(None) };
+    static THROTTLE: Cell<Option<Throttle>> = const { Cell::new(None) };
 }
 
 /// Work that no call waits for. Its figures may be rough: only its pace hangs on them.
 #[derive(Clone, Copy, Debug)]
-pub struct Long {
+pub struct BackgroundJob {
     /// Bytes that it writes.
     pub bytes: u64,
     /// How often it tells [`give_way`] of each.
@@ -37,35 +37,35 @@ pub struct Long {
     pub within: u64,
 }
 
-impl Long {
+impl BackgroundJob {
     /// Does the work on a disk with so many bytes `free`. It rests in [`give_way`] while somebody writes, unless it is behind, or
     /// the disk could fill meanwhile. So it must hold nothing that a call waits for.
-    pub fn at_leisure<T>(self, free: u64, work: impl FnOnce() -> T) -> T {
+    pub fn run_throttled<T>(self, free: u64, work: impl FnOnce() -> T) -> T {
         /// Also behind a panic the thread goes on to other work.
         struct Ends;
         impl Drop for Ends {
             fn drop(&mut self) {
-                LEISURE.set(None);
+                THROTTLE.set(None);
             }
         }
         let _ends = Ends;
         let has_room = free / limits::LEISURE_ROOM >= self.bytes.saturating_add(self.within);
         let has_time = has_room && SIMULATED.get().is_none();
-        LEISURE.set(has_time.then(|| Leisure::begin(self, TAKEN_IN.load(Ordering::Relaxed), Instant::now())));
+        THROTTLE.set(has_time.then(|| Throttle::begin(self, TAKEN_IN.load(Ordering::Relaxed), Instant::now())));
         work()
     }
 }
 
 /// Bytes that the work at leisure on this thread has got through, in all its passes.
 #[cfg(any(test, feature = "test-util"))]
-pub fn done_at_leisure() -> Option<u64> {
-    LEISURE.get().map(|leisure| leisure.done)
+pub fn throttled_bytes_done() -> Option<u64> {
+    THROTTLE.get().map(|throttle| throttle.done)
 }
 
 /// How far such work is.
 #[derive(Clone, Copy)]
-struct Leisure {
-    work: Long,
+struct Throttle {
+    work: BackgroundJob,
     done: u64,
     /// What had been taken in when it began, and at the end of its last stretch.
     first: u64,
@@ -73,8 +73,8 @@ struct Leisure {
     works_since: Instant,
 }
 
-impl Leisure {
-    fn begin(work: Long, taken_in: u64, now: Instant) -> Self {
+impl Throttle {
+    fn begin(work: BackgroundJob, taken_in: u64, now: Instant) -> Self {
         Self { work, done: 0, first: taken_in, last: taken_in, works_since: now }
     }
 
@@ -87,7 +87,7 @@ impl Leisure {
         }
         self.works_since = now;
         let is_anybody_writing = std::mem::replace(&mut self.last, taken_in) != taken_in;
-        let Long { bytes, passes, within } = self.work;
+        let BackgroundJob { bytes, passes, within } = self.work;
         let share_done = (self.done as f64 / (bytes as f64 * passes as f64)).min(1.0);
         let is_ahead = share_done * within as f64 > (taken_in - self.first) as f64;
         match is_anybody_writing && is_ahead {
@@ -106,20 +106,20 @@ pub fn taken_in(bytes: usize) {
 /// call would else wait for the end of this one's time slice, for milliseconds, even where another processor is idle.
 ///
 /// It goes on for at least as long as it had to wait, so that on a busy machine it keeps half of its speed. Only
-/// [at leisure](Long::at_leisure) it rests besides.
+/// [at leisure](BackgroundJob::run_throttled) it rests besides.
 pub fn give_way(bytes: usize) {
     DONE.set(DONE.get() + bytes);
     if DONE.get() < limits::GIVE_WAY_BYTES {
         return;
     }
     let (done, now) = (DONE.take() as u64, Instant::now());
-    if let Some(mut leisure) = LEISURE.get() {
-        let rest = leisure.rest(done, TAKEN_IN.load(Ordering::Relaxed), now);
+    if let Some(mut throttle) = THROTTLE.get() {
+        let rest = throttle.rest(done, TAKEN_IN.load(Ordering::Relaxed), now);
         if !rest.is_zero() {
             thread::sleep(rest);
-            return LEISURE.set(Some(Leisure { works_since: Instant::now(), ..leisure }));
+            return THROTTLE.set(Some(Throttle { works_since: Instant::now(), ..throttle }));
         }
-        LEISURE.set(Some(leisure));
+        THROTTLE.set(Some(throttle));
     }
     if NEXT.get() <= Some(now) {
         thread::yield_now();
@@ -133,20 +133,20 @@ mod tests {
     use super::*;
 
     const STRETCH: Duration = limits::LEISURE_STRETCH;
-    const WORK: Long = Long { bytes: 10_000_000, passes: 2, within: 5_000_000 };
+    const WORK: BackgroundJob = BackgroundJob { bytes: 10_000_000, passes: 2, within: 5_000_000 };
     /// Of [`WORK`] in a stretch, and the stretches of all of it.
     const PIECE: u64 = 10_000;
     const STRETCHES: u32 = 2000;
 
     /// Does `work` beside so many bytes taken in for each stretch of time: how long it took, and what was taken in meanwhile.
-    fn beside(work: Long, per_stretch: f64) -> (Duration, u64) {
+    fn beside(work: BackgroundJob, per_stretch: f64) -> (Duration, u64) {
         let began = Instant::now();
-        let (mut leisure, mut took) = (Leisure::begin(work, 77, began), Duration::ZERO);
+        let (mut throttle, mut took) = (Throttle::begin(work, 77, began), Duration::ZERO);
         let taken_in = |took: Duration| (took.div_duration_f64(STRETCH) * per_stretch) as u64;
         for _ in 0..STRETCHES {
             took += STRETCH;
-            took += leisure.rest(PIECE, 77 + taken_in(took), began + took);
-            leisure.works_since = began + took;
+            took += throttle.rest(PIECE, 77 + taken_in(took), began + took);
+            throttle.works_since = began + took;
         }
         (took, taken_in(took))
     }
@@ -170,7 +170,7 @@ mod tests {
     #[test]
     fn work_that_was_thought_smaller_hurries_once_its_time_is_up() {
         for bytes in [0, 1000] {
-            let taken_in = beside(Long { bytes, ..WORK }, 2000.0).1;
+            let taken_in = beside(BackgroundJob { bytes, ..WORK }, 2000.0).1;
             assert!(taken_in < WORK.within + 2000 * u64::from(STRETCHES), "{taken_in}");
         }
     }
@@ -178,24 +178,26 @@ mod tests {
     #[test]
     fn a_disk_that_hung_is_not_waited_for_again() {
         let began = Instant::now();
-        let rest = Leisure::begin(WORK, 0, began).rest(PIECE, 1, began + Duration::from_secs(60));
+        let rest = Throttle::begin(WORK, 0, began).rest(PIECE, 1, began + Duration::from_secs(60));
         assert_eq!(rest, limits::LEISURE_REST_MAX);
     }
 
     #[test]
     fn there_is_no_leisure_on_a_disk_that_could_fill_nor_behind_the_work() {
         let enough = limits::LEISURE_ROOM * (WORK.bytes + WORK.within);
-        assert!(WORK.at_leisure(enough, || LEISURE.get().is_some()));
-        assert!(WORK.at_leisure(enough - 1, || LEISURE.get().is_none()));
-        assert!(std::panic::catch_unwind(|| WORK.at_leisure(enough, || panic!("on purpose"))).is_err());
-        assert!(LEISURE.get().is_none());
+        assert!(WORK.run_throttled(enough, || THROTTLE.get().is_some()));
+        assert!(WORK.run_throttled(enough - 1, || THROTTLE.get().is_none()));
+        assert!(std::panic::catch_unwind(|| WORK.run_throttled(enough, || panic!("on purpose"))).is_err());
+        assert!(THROTTLE.get().is_none());
     }
 
     #[test]
     fn giving_way_at_leisure_sleeps() {
-        let rested = Long { bytes: 1, passes: 1, within: 1 << 60 }.at_leisure(u64::MAX, || {
+        let rested = BackgroundJob { bytes: 1, passes: 1, within: 1 << 60 }.run_throttled(u64::MAX, || {
             let worked = limits::LEISURE_REST_MAX;
-            LEISURE.set(LEISURE.get().map(|leisure| Leisure { works_since: leisure.works_since - worked, ..leisure }));
+            THROTTLE.set(
+                THROTTLE.get().map(|throttle| Throttle { works_since: throttle.works_since - worked, ..throttle }),
+            );
             taken_in(1);
             let began = Instant::now();
             give_way(limits::GIVE_WAY_BYTES);

@@ -9,11 +9,11 @@ use semel_core::{
 };
 use semel_records::{data::OuterKey, rules::State};
 
-use crate::{cluster::shared::Consensus, running::Running, transport::roster::REACHABLE_MIN};
+use crate::{cluster::shared::Consensus, running::Running, transport::peer_tracker::REACHABLE_MIN};
 
 /// What a member keeps.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Keeping {
+pub struct KeyStatus {
     /// The member.
     pub node_id: NodeId,
     /// Whether it has told so lately; what it told before may no longer be so.
@@ -28,7 +28,7 @@ pub struct Keeping {
 
 impl Consensus {
     /// What every voter and learner keeps, by their ids; of this node alone while it takes part in no cluster.
-    pub fn keeping(&self) -> Vec<Keeping> {
+    pub fn keeping(&self) -> Vec<KeyStatus> {
         match self.shared.running.load_full() {
             Some(running) => keeping(&running),
             None => Vec::new(),
@@ -37,24 +37,24 @@ impl Consensus {
 }
 
 /// What every member keeps, as each has told.
-pub(crate) fn keeping(running: &Running) -> Vec<Keeping> {
-    let roster = &running.forward.peers.roster;
+pub(crate) fn keeping(running: &Running) -> Vec<KeyStatus> {
+    let tracker = &running.forward.peers.tracker;
     let within = Duration::from_millis(limits::HELLO_FRESH_MS).max(REACHABLE_MIN);
     let of = |node_id: NodeId| {
         if node_id == running.identity.node_id {
             let position = running.records.read().globals().position;
-            let (keys, erased) = (running.proposals.keys.held(), roster.erased());
-            return Keeping { node_id, is_reachable: true, keys, position, erased };
+            let (keys, erased) = (running.proposals.keys.held(), tracker.erased());
+            return KeyStatus { node_id, is_reachable: true, keys, position, erased };
         }
-        match roster.heard(node_id).map(|heard| heard.hello) {
-            Some(hello) => Keeping {
+        match tracker.heard(node_id).map(|heard| heard.hello) {
+            Some(hello) => KeyStatus {
                 node_id,
-                is_reachable: roster.is_reachable(node_id, within),
+                is_reachable: tracker.is_reachable(node_id, within),
                 keys: hello.keys.clone(),
                 position: hello.position,
                 erased: hello.erased,
             },
-            None => Keeping {
+            None => KeyStatus {
                 node_id,
                 is_reachable: false,
                 keys: Vec::new(),

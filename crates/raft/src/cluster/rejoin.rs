@@ -8,7 +8,7 @@
 //!   the node heals under a new disk.
 //! - V3. No timer ends the waiting.
 //!
-//! A node that has cut its log needs more than a quorum: see [`cut`].
+//! A node that has cut its log needs more than a quorum: see [`truncated_tail`].
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -32,7 +32,7 @@ use crate::{
         error::StartError,
         types::{LogId, Member, Payload, StoredMembership},
     },
-    cluster::{cut, shared::Shared},
+    cluster::{shared::Shared, truncated_tail},
     running::{Running, start::Opened, tasks::damaged},
     storage::restore,
     transport::peer::link::LinkError,
@@ -49,7 +49,7 @@ pub enum Rejoin {
 
 /// A node with a log that nobody has vouched for yet.
 #[derive(Clone, Debug)]
-pub(crate) struct Unvouched {
+pub(crate) struct Rejoining {
     pub identity: Identity,
     /// What it has acknowledged, as far as its disk knows.
     pub own: Acknowledged,
@@ -63,7 +63,7 @@ pub(crate) struct Unvouched {
 
 /// What another has said.
 #[derive(Clone, Debug)]
-pub(crate) struct Said {
+pub(crate) struct PeerReport {
     pub cluster_id: ClusterId,
     pub disk_id: DiskId,
     pub hello: Hello,
@@ -75,7 +75,7 @@ pub(crate) enum Verdict {
     /// Not enough have said anything.
     Wait,
     /// A quorum remembers nothing that is not here.
-    Vouched,
+    Passed,
     /// This member remembers more.
     Regressed(NodeId),
     /// The cluster knows this node under another disk.
@@ -84,7 +84,7 @@ pub(crate) enum Verdict {
     Removed,
 }
 
-impl Unvouched {
+impl Rejoining {
     /// Whether anybody else is in this: a node alone vouches for itself.
     pub(crate) fn has_others(&self) -> bool {
         let node_id = self.identity.node_id;
@@ -99,16 +99,16 @@ impl Unvouched {
     }
 
     /// The newest membership that is told of, here or by another of this cluster.
-    pub(super) fn newest<'a>(&'a self, said: &'a BTreeMap<NodeId, Said>) -> &'a StoredMembership {
+    pub(super) fn newest<'a>(&'a self, said: &'a BTreeMap<NodeId, PeerReport>) -> &'a StoredMembership {
         let told = said.values().filter(|said| said.cluster_id == self.identity.cluster_id);
         let told = told.map(|said| &said.hello.membership);
         told.chain([&self.membership]).max_by_key(|membership| *membership.log_id()).unwrap_or(&self.membership)
     }
 
     /// What follows from what was said.
-    pub(crate) fn judge(&self, said: &BTreeMap<NodeId, Said>) -> Verdict {
+    pub(crate) fn judge(&self, said: &BTreeMap<NodeId, PeerReport>) -> Verdict {
         if planted!(OldDiskVotes) {
-            return Verdict::Vouched;
+            return Verdict::Passed;
         }
         let Identity { node_id, disk_id, cluster_id, .. } = self.identity;
         let newest = self.newest(said);
@@ -122,7 +122,7 @@ impl Unvouched {
         for (node, said) in said {
             let is_member = membership.get_node(node).is_some_and(|member| member.disk_id == said.disk_id);
             let can_tell = match said.hello.state {
-                NodeState::Taking | NodeState::Unvouched => true,
+                NodeState::Active | NodeState::Rejoining => true,
                 // Of a restore that broke off, this node alone may have begun the log: the others have nothing to remember.
                 NodeState::Promised => self.own.log.is_some_and(|log| restore::is_laid_out(&log)),
                 _ => false,
@@ -148,7 +148,7 @@ impl Unvouched {
             return Verdict::Wait;
         }
         match known {
-            Some(_) if is_known => Verdict::Vouched,
+            Some(_) if is_known => Verdict::Passed,
             Some(_) => Verdict::Replaced,
             // Repeating the `add` or `replace` that broke off makes it a member again.
             None if vouching.iter().all(|node| said[node].hello.denies_removal()) => Verdict::Wait,
@@ -158,12 +158,12 @@ impl Unvouched {
 
     /// What follows where nobody tells of a membership: the cluster was never formed to its end, or all have lost it. A node
     /// that has promised itself to it and has no log yet can say that it remembers nothing.
-    fn judge_by_promise(&self, said: &BTreeMap<NodeId, Said>) -> Verdict {
+    fn judge_by_promise(&self, said: &BTreeMap<NodeId, PeerReport>) -> Verdict {
         let Identity { node_id, disk_id, cluster_id, .. } = self.identity;
         let mut vouching = 1;
         for member in self.named.iter().filter(|member| member.node_id != node_id) {
             let Some(said) = said.get(&member.node_id).filter(|said| said.cluster_id == cluster_id) else { continue };
-            if !matches!(said.hello.state, NodeState::Promised | NodeState::Taking | NodeState::Unvouched) {
+            if !matches!(said.hello.state, NodeState::Promised | NodeState::Active | NodeState::Rejoining) {
                 continue;
             }
             match &said.hello.remembered {
@@ -173,18 +173,18 @@ impl Unvouched {
                 _ => vouching += 1,
             }
         }
-        if vouching > self.named.len() / 2 { Verdict::Vouched } else { Verdict::Wait }
+        if vouching > self.named.len() / 2 { Verdict::Passed } else { Verdict::Wait }
     }
 }
 
 impl Opened {
     /// What this node is as its disk knows it, and the highest position that its log can lead to.
-    pub(crate) async fn unvouched(
+    pub(crate) async fn rejoining(
         &self,
         identity: Identity,
         promise: Option<&Promise>,
         has_cut: bool,
-    ) -> Result<(Unvouched, Position), StartError> {
+    ) -> Result<(Rejoining, Position), StartError> {
         let mark = self.state.records.mark();
         let kept = |error| StartError::Kept(std::io::Error::other(error));
         let mut membership = match mark.membership.is_empty() {
@@ -226,13 +226,13 @@ impl Opened {
         let reached = newest.and_then(|meta| meta.last_log_id).max(applied);
         let own = Acknowledged { vote: self.log.vote(), log: self.log.highest_held().max(reached) };
         let named = promise.filter(|promise| promise.cluster_id == identity.cluster_id).map(Promise::named);
-        Ok((Unvouched { identity, own, membership, named: named.unwrap_or_default(), has_cut }, Position(position)))
+        Ok((Rejoining { identity, own, membership, named: named.unwrap_or_default(), has_cut }, Position(position)))
     }
 }
 
 impl Shared {
     /// Asks until somebody can say what becomes of this node, then does it. Ends with the node too.
-    pub(crate) async fn be_vouched_for(self: Arc<Self>, opened: Opened) {
+    pub(crate) async fn run_rejoin_check(self: Arc<Self>, opened: Opened) {
         let mut stopped = self.stopped.subscribe();
         tokio::select! {
             () = self.vouched(&opened) => {}
@@ -240,27 +240,27 @@ impl Shared {
             _ = stopped.wait_for(|stopped| *stopped) => {}
         }
         let verdict = self.verdict.lock().take();
-        let Some((verdict, unvouched)) = verdict else {
+        let Some((verdict, rejoining)) = verdict else {
             return close(opened).await;
         };
         let _alone = self.forming.lock().await;
         // `semel cluster replace` may have moved the log aside meanwhile.
-        if self.standing.lock().unvouched.is_none() {
+        if self.standing.lock().rejoining.is_none() {
             return close(opened).await;
         }
         match verdict {
-            Verdict::Vouched => self.take_part_again(unvouched, opened).await,
+            Verdict::Passed => self.take_part_again(rejoining, opened).await,
             Verdict::Regressed(by) => {
                 tracing::error!(by, "this node is missing log entries that it had acknowledged to another member");
                 close(opened).await;
-                self.set_aside(unvouched.identity, &unvouched.membership).await;
+                self.set_aside(rejoining.identity, &rejoining.membership).await;
             }
             Verdict::Replaced => {
                 tracing::error!("the cluster expects a different disk for this node; run `semel cluster replace`");
                 close(opened).await;
                 let mut standing = self.standing.lock();
                 standing.is_waiting = true;
-                standing.unvouched = None;
+                standing.rejoining = None;
             }
             Verdict::Removed => {
                 tracing::warn!("this node was removed from the cluster");
@@ -273,24 +273,24 @@ impl Shared {
 
     /// Starts the consensus core over what was vouched for. The core reads the log as it starts: where it finds damage, the
     /// node heals instead.
-    async fn take_part_again(self: &Arc<Self>, unvouched: Unvouched, opened: Opened) {
+    async fn take_part_again(self: &Arc<Self>, rejoining: Rejoining, opened: Opened) {
         let wal = opened.wal.clone();
-        let error = match Running::begin(&self.options, unvouched.identity, opened, &self.peers).await {
+        let error = match Running::begin(&self.options, rejoining.identity, opened, &self.peers).await {
             Ok(running) => {
                 self.running.store(Some(Arc::new(running)));
-                self.standing.lock().unvouched = None;
-                if unvouched.has_cut {
-                    self.tasks.lock().push(tokio::spawn(cut::catch_up(Arc::downgrade(self), unvouched)));
+                self.standing.lock().rejoining = None;
+                if rejoining.has_cut {
+                    self.tasks.lock().push(tokio::spawn(truncated_tail::catch_up(Arc::downgrade(self), rejoining)));
                 }
                 return;
             }
             Err(error) => error,
         };
         match damaged(&wal).await {
-            Some(damage) if unvouched.has_others() => {
+            Some(damage) if rejoining.has_others() => {
                 tracing::error!(%damage, "this node's log is damaged");
                 wal.closed().await;
-                self.set_aside(unvouched.identity, &unvouched.membership).await;
+                self.set_aside(rejoining.identity, &rejoining.membership).await;
             }
             _ => fatal::end(format!("this node cannot join the cluster: {error}")),
         }
@@ -304,18 +304,18 @@ impl Shared {
         let old_elections_end = Instant::now() + self.options.times.election_max;
         loop {
             let old_elections_are_over = Instant::now() >= old_elections_end;
-            let Some(unvouched) = self.standing.lock().unvouched.clone() else { return };
-            self.ask_all(&unvouched, &mut said).await;
-            let is_ours = |said: &Said| said.cluster_id == unvouched.identity.cluster_id;
-            let voters: Vec<_> = unvouched.newest(&said).membership().voter_ids().collect();
+            let Some(rejoining) = self.standing.lock().rejoining.clone() else { return };
+            self.ask_all(&rejoining, &mut said).await;
+            let is_ours = |said: &PeerReport| said.cluster_id == rejoining.identity.cluster_id;
+            let voters: Vec<_> = rejoining.newest(&said).membership().voter_ids().collect();
             let is_missing = |node: &&NodeId| **node != self.options.node_id && !said.get(node).is_some_and(is_ours);
             let missing: Vec<_> = voters.iter().filter(is_missing).collect();
             // A member on another log can neither confirm nor reject this one.
             said.retain(|&node_id, said| {
                 !is_ours(said) || !self.peers.diverges(End { node_id, disk_id: said.disk_id }, &said.hello)
             });
-            let mut verdict = unvouched.judge(&said);
-            if verdict == Verdict::Vouched && self.rejoin == Rejoin::AllVoters {
+            let mut verdict = rejoining.judge(&said);
+            if verdict == Verdict::Passed && self.rejoin == Rejoin::AllVoters {
                 if missing.is_empty() {
                     self.peers.prefer_log(voters.iter().filter_map(|node| said.get(node)?.hello.last_log).max());
                 } else {
@@ -323,22 +323,22 @@ impl Shared {
                 }
             }
             let mut awaited = Vec::new();
-            match unvouched.has_cut.then(|| cut::bound(&unvouched, &said, old_elections_are_over)) {
-                Some(Ok(bound)) if verdict == Verdict::Vouched => {
-                    if cut::adopt_vote(opened.log.clone(), bound.vote).await.is_err() {
+            match rejoining.has_cut.then(|| truncated_tail::bound(&rejoining, &said, old_elections_are_over)) {
+                Some(Ok(bound)) if verdict == Verdict::Passed => {
+                    if truncated_tail::adopt_vote(opened.log.clone(), bound.vote).await.is_err() {
                         // The log has already ended the process, or was closed.
                         return;
                     }
                     self.peers.require_log(bound.log);
                 }
-                Some(Err(missing)) if matches!(verdict, Verdict::Vouched | Verdict::Wait) => {
+                Some(Err(missing)) if matches!(verdict, Verdict::Passed | Verdict::Wait) => {
                     (verdict, awaited) = (Verdict::Wait, missing);
                 }
                 _ => {}
             }
             self.standing.lock().awaited.clone_from(&awaited);
             if verdict != Verdict::Wait {
-                *self.verdict.lock() = Some((verdict, unvouched));
+                *self.verdict.lock() = Some((verdict, rejoining));
                 return;
             }
             // Only `set-address` may end this wait, and its token may be in entries that the store has not flushed.
@@ -355,7 +355,7 @@ impl Shared {
                 if awaited.is_empty() {
                     tracing::warn!(last, ?missing, "restarted; waiting for {whom} to confirm this node's log");
                 } else {
-                    tracing::warn!(last, "{}", cut::waiting_for(&awaited));
+                    tracing::warn!(last, "{}", truncated_tail::waiting_for(&awaited));
                 }
             }
             tokio::time::sleep(Duration::from_millis(limits::VOUCH_MS)).await;
@@ -365,23 +365,23 @@ impl Shared {
     async fn apply_while_waiting(&self, opened: &Opened, committed: LogId) {
         // `semel cluster replace` empties the store under this lock.
         let _alone = self.forming.lock().await;
-        let is_waiting = self.standing.lock().unvouched.is_some();
+        let is_waiting = self.standing.lock().rejoining.is_some();
         if is_waiting && let Err(error) = opened.state.apply_committed(committed).await {
             tracing::warn!(%error, "could not apply the log; this node may not know the newest tokens");
         }
     }
 
-    pub(super) async fn ask_all(&self, unvouched: &Unvouched, said: &mut BTreeMap<NodeId, Said>) {
-        let newest = unvouched.newest(said);
+    pub(super) async fn ask_all(&self, rejoining: &Rejoining, said: &mut BTreeMap<NodeId, PeerReport>) {
+        let newest = rejoining.newest(said);
         let members: Vec<_> = match newest.log_id() {
             Some(_) => newest.membership().nodes().map(|(id, m)| (*id, m.clone())).collect(),
-            None => unvouched.named.iter().map(named_member).collect(),
+            None => rejoining.named.iter().map(named_member).collect(),
         };
-        *said = self.ask_members(unvouched.identity, members).await;
+        *said = self.ask_members(rejoining.identity, members).await;
     }
 
     /// What these say, as far as they answer.
-    async fn ask_members(&self, identity: Identity, members: Vec<(NodeId, Member)>) -> BTreeMap<NodeId, Said> {
+    async fn ask_members(&self, identity: Identity, members: Vec<(NodeId, Member)>) -> BTreeMap<NodeId, PeerReport> {
         let Identity { node_id, disk_id, cluster_id, .. } = identity;
         let others = members.into_iter().filter(|(node, _)| *node != node_id);
         let asked = others.map(async |(node, member)| {
@@ -390,8 +390,10 @@ impl Shared {
             let (_, _, hello) = self.hello(node);
             let (envelope, body) = insisting(|| client.hello(hello.encode())).await?;
             let hello = Hello::decode(&body).ok()?;
-            (envelope.from.node_id == node)
-                .then_some((node, Said { cluster_id: envelope.cluster_id, disk_id: envelope.from.disk_id, hello }))
+            (envelope.from.node_id == node).then_some((
+                node,
+                PeerReport { cluster_id: envelope.cluster_id, disk_id: envelope.from.disk_id, hello },
+            ))
         });
         // Only what was said now counts: who has not answered this time may have come back with less.
         join_all(asked).await.into_iter().flatten().collect()
@@ -404,15 +406,15 @@ impl Shared {
     /// Who remembers something; none where too few have answered.
     pub(crate) async fn may_begin(&self, promise: &Promise) -> Result<(), Option<NodeId>> {
         let identity = promise.identity();
-        let unvouched = Unvouched {
+        let rejoining = Rejoining {
             identity,
             own: Acknowledged::default(),
             membership: StoredMembership::default(),
             named: promise.named(),
             has_cut: false,
         };
-        let said = self.ask_members(identity, unvouched.named.iter().map(named_member).collect()).await;
-        match unvouched.judge_by_promise(&said) {
+        let said = self.ask_members(identity, rejoining.named.iter().map(named_member).collect()).await;
+        match rejoining.judge_by_promise(&said) {
             Verdict::Regressed(by) => Err(Some(by)),
             Verdict::Wait => Err(None),
             _ => Ok(()),

@@ -10,22 +10,22 @@ use semel_storage::{
 
 use crate::{
     base::{blocking::blocking, codec::message::Promise, error::StartError},
-    cluster::vouch::Unvouched,
+    cluster::rejoin::Rejoining,
     running::{
         Running,
         start::{Opened, Options},
     },
-    transport::roster::Peers,
+    transport::peer_tracker::Peers,
 };
 
 /// What was found in the data directory.
-pub(crate) struct Found {
+pub(crate) struct DataDir {
     pub records: Arc<Records>,
     pub promise: Option<Promise>,
     /// A node alone takes part at once.
     pub running: Option<Arc<Running>>,
     /// One of several waits until it is vouched for.
-    pub unvouched: Option<(Opened, Unvouched)>,
+    pub rejoining: Option<(Opened, Rejoining)>,
 }
 
 impl Options {
@@ -33,40 +33,40 @@ impl Options {
     ///
     /// # Errors
     /// What keeps the node from taking part.
-    pub(crate) async fn found(&self, peers: &Arc<Peers>) -> Result<Found, StartError> {
+    pub(crate) async fn found(&self, peers: &Arc<Peers>) -> Result<DataDir, StartError> {
         let promise = self.read_promise()?;
         let Some(identity) = self.identity()? else {
             return self.found_without_log(promise);
         };
         let inspected = self.inspect(identity, promise.as_ref(), peers).await;
         let promised = promise.clone().filter(|promise| promise.cluster_id == identity.cluster_id);
-        let (opened, unvouched) = match (inspected, promised) {
+        let (opened, rejoining) = match (inspected, promised) {
             (Ok(inspected), _) => inspected,
             (Err(error), Some(promised)) if promised.known.len() > 1 && error.is_damage() => {
                 tracing::error!(%error, "this node's data is unusable");
-                peers.roster.forget_all();
+                peers.tracker.forget_all();
                 peers.history.close();
                 let new = self.put_aside_at_start(identity, &promised)?;
                 let records = self.shown(Arc::new(Records::open(self.engines.fresh()?)?));
-                return Ok(Found { records, promise: Some(new), running: None, unvouched: None });
+                return Ok(DataDir { records, promise: Some(new), running: None, rejoining: None });
             }
             (Err(error), _) => return Err(error),
         };
         let records = self.shown(Arc::clone(&opened.state.records));
-        if unvouched.has_others() {
-            return Ok(Found { records, promise, running: None, unvouched: Some((opened, unvouched)) });
+        if rejoining.has_others() {
+            return Ok(DataDir { records, promise, running: None, rejoining: Some((opened, rejoining)) });
         }
-        if peers.history.last() > unvouched.own.log {
+        if peers.history.last() > rejoining.own.log {
             // A single node has no other copy. It reuses these indexes, and members that join later must not seem to diverge.
             tracing::warn!("the log ends before the last recorded commit; acknowledged writes may be missing");
             peers.history.clear();
         }
-        if unvouched.has_cut {
+        if rejoining.has_cut {
             // There is no other copy to wait for.
             self.clear_cut().await?;
         }
         let running = Arc::new(Running::begin(self, identity, opened, peers).await?);
-        Ok(Found { records, promise, running: Some(running), unvouched: None })
+        Ok(DataDir { records, promise, running: Some(running), rejoining: None })
     }
 
     /// Opens the directory and reads all that the node needs before it takes part. After an error nothing is left open,
@@ -76,16 +76,16 @@ impl Options {
         identity: Identity,
         promise: Option<&Promise>,
         peers: &Arc<Peers>,
-    ) -> Result<(Opened, Unvouched), StartError> {
+    ) -> Result<(Opened, Rejoining), StartError> {
         let (opener, of) = (self.clone(), Arc::clone(peers));
         let open = move || opener.open_log(identity).map(|log| (log.0.clone(), opener.open(log, None, &of)));
         let (wal, opened) = blocking(open).await?;
         let inspect = async move {
             let opened = opened?;
             let has_cut = cut::is_recorded(&*self.disk, &self.wal_dir())? && !planted!(CutTailDenied);
-            let (unvouched, position_bound) = opened.unvouched(identity, promise, has_cut).await?;
+            let (rejoining, position_bound) = opened.rejoining(identity, promise, has_cut).await?;
             peers.history.set_position_bound(position_bound);
-            Ok((opened, unvouched))
+            Ok((opened, rejoining))
         };
         let inspected = inspect.await;
         if inspected.is_err() {
@@ -103,8 +103,9 @@ impl Options {
     }
 
     /// What is found where no log lies. A store that remembers what no log does is a member's that has lost it: it heals.
-    fn found_without_log(&self, promise: Option<Promise>) -> Result<Found, StartError> {
-        let found = |records, promise| Found { records: self.shown(records), promise, running: None, unvouched: None };
+    fn found_without_log(&self, promise: Option<Promise>) -> Result<DataDir, StartError> {
+        let found =
+            |records, promise| DataDir { records: self.shown(records), promise, running: None, rejoining: None };
         match &promise {
             // What the store holds is of the disk that was put aside.
             Some(promise) if promise.healing.is_some() => {}
