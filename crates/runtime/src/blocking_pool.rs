@@ -1,5 +1,7 @@
-//! How what blocks on the disk is run. A process has one way: threads. The simulation, where one thread is all there is
-//! and time stands still while anything runs, has tasks instead: [`simulate`], before the first node starts.
+//! Blocking pool and dedicated threads, for disk I/O that must not block the async runtime.
+//!
+//! The deterministic simulation has a single thread, and its clock stands still while code runs. It calls [`simulate`]
+//! before the first node starts, and everything here then runs as tasks instead of threads.
 
 mod background;
 
@@ -20,19 +22,18 @@ use tokio::{
 pub use self::background::throttled_bytes_done;
 pub use self::background::{BackgroundJob, give_way, taken_in};
 
-/// How long a log in this directory waits before its next write: a slow disk, or one that hangs.
+/// The simulated latency of the next log write in a directory, which models a slow or hung disk.
 pub type Delay = Box<dyn Fn(&Path) -> Duration + Send + Sync>;
 
 static SIMULATED: OnceLock<Delay> = OnceLock::new();
 
-/// From now on, and in all of this process, nothing runs on threads of its own. Must come before anything runs; a second
-/// call changes nothing.
+/// Switches the whole process from threads to tasks. Call it before any work starts. A second call has no effect.
 pub fn simulate(delay: Delay) {
-    // Whoever was first has said the same.
+    // If it is already set, the process is already in simulation mode.
     let _ = SIMULATED.set(delay);
 }
 
-/// Runs what blocks on the disk where that is allowed, whether or not what this returns is waited for.
+/// Starts `job` on the blocking pool. It runs whether or not the result is awaited.
 pub fn start<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> Task<T> {
     match SIMULATED.get() {
         None => tokio::task::spawn_blocking(job),
@@ -43,15 +44,15 @@ pub fn start<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> Tas
     }
 }
 
-/// Runs what blocks on the disk where that is allowed, and returns what it returns.
+/// Runs `job` on the blocking pool, and returns its result.
 ///
 /// # Errors
-/// Where it panicked, or the runtime ends.
+/// If the job panicked, or the runtime is shutting down.
 pub async fn run<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
     start(job).await
 }
 
-/// Waits as long as the disk under this directory makes its log wait. Only a simulated one does.
+/// Sleeps for the simulated latency of the disk that holds `dir`. Outside the simulation it returns immediately.
 pub async fn pause(dir: &Path) {
     if let Some(delay) = SIMULATED.get() {
         let pause = delay(dir);
@@ -61,7 +62,7 @@ pub async fn pause(dir: &Path) {
     }
 }
 
-/// What does one thing for as long as its owner lives: a thread, or in the simulation a task.
+/// A long-lived worker: a dedicated thread, or a task in the simulation.
 #[derive(Debug)]
 pub enum Worker {
     /// A thread.
@@ -71,10 +72,10 @@ pub enum Worker {
 }
 
 impl Worker {
-    /// Begins one: `body` on a thread of this name, or `task`, which does the same.
+    /// Runs `body` on a new thread called `name`. The simulation spawns `task` instead, which must do the same work.
     ///
     /// # Errors
-    /// Where the operating system has no thread to give.
+    /// If the operating system can't create a thread.
     pub fn begin(
         name: &str,
         body: impl FnOnce() + Send + 'static,
@@ -86,8 +87,8 @@ impl Worker {
         }
     }
 
-    /// Waits until it has ended; false where it panicked. A task is not waited for: the thread that would wait is the
-    /// one that runs it.
+    /// Blocks until the worker ends, and returns false if it panicked. It doesn't wait for a task, because that would
+    /// block the only thread that can run it.
     pub fn join(self) -> bool {
         match self {
             Self::Thread(thread) => thread.join().is_ok(),
@@ -95,7 +96,7 @@ impl Worker {
         }
     }
 
-    /// Waits until it has ended; false where it panicked.
+    /// Waits asynchronously until the worker ends, and returns false if it panicked.
     pub async fn ended(self) -> bool {
         match self {
             Self::Thread(thread) => run(move || thread.join().is_ok()).await.unwrap_or(false),
@@ -104,26 +105,26 @@ impl Worker {
     }
 }
 
-/// A thread for tasks that must go on however many others there are: each has its turn there within a moment. In the
-/// simulation it is the one thread there is.
+/// A Tokio runtime with one thread of its own, for tasks that must stay responsive while the main runtime is
+/// overloaded. In the simulation, its tasks run on the main runtime.
 pub struct DedicatedRuntime(Option<Runtime>);
 
 impl DedicatedRuntime {
-    /// Begins the thread, under this name.
+    /// Starts the runtime on a thread called `name`.
     ///
     /// # Errors
-    /// Where the operating system has no thread to give.
+    /// If the operating system can't create a thread.
     pub fn begin(name: &str) -> io::Result<Self> {
         let begin = || runtime::Builder::new_multi_thread().worker_threads(1).thread_name(name).enable_all().build();
         SIMULATED.get().is_none().then(begin).transpose().map(Self)
     }
 
-    /// What is opened while the guard lives is looked after by this thread.
+    /// Enters the runtime. Sockets and timers that are created while the guard lives are driven by its thread.
     pub fn enter(&self) -> Option<EnterGuard<'_>> {
         self.0.as_ref().map(Runtime::enter)
     }
 
-    /// Runs a task there.
+    /// Spawns a task on this runtime.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> Task<()> {
         match &self.0 {
             Some(runtime) => runtime.spawn(task),
@@ -133,7 +134,7 @@ impl DedicatedRuntime {
 }
 
 impl Drop for DedicatedRuntime {
-    /// Its tasks end with it.
+    /// Cancels the runtime's tasks.
     fn drop(&mut self) {
         self.0.take().into_iter().for_each(Runtime::shutdown_background);
     }
@@ -143,21 +144,21 @@ impl Drop for DedicatedRuntime {
 mod tests {
     use super::*;
 
-    // In a simulation: tests/simulated_work.rs, which has a process to itself.
+    // tests/simulated_work.rs tests simulation mode, which needs a process of its own.
     #[tokio::test]
     async fn work_runs_on_threads() {
         let name = || thread::current().name().map(str::to_owned);
         let (told, hear) = std::sync::mpsc::channel();
-        let worker = Worker::begin("counts", move || told.send(name()).expect("it is heard"), async {});
-        assert!(worker.expect("there is a thread to give").ended().await);
-        assert_eq!(hear.recv().expect("it told").as_deref(), Some("counts"));
+        let worker = Worker::begin("counts", move || told.send(name()).expect("the receiver is alive"), async {});
+        assert!(worker.expect("a thread can be spawned").ended().await);
+        assert_eq!(hear.recv().expect("the worker sent its name").as_deref(), Some("counts"));
         assert_eq!(run(|| 7).await.expect("it doesn't panic"), 7);
         assert!(run(|| panic!("on purpose")).await.is_err());
-        let aside = DedicatedRuntime::begin("aside").expect("there is a thread to give");
+        let aside = DedicatedRuntime::begin("aside").expect("a thread can be spawned");
         let (told, hear) = tokio::sync::oneshot::channel();
-        aside.spawn(async move { told.send(name()).expect("it is heard") }).await.expect("it doesn't panic");
-        assert_eq!(hear.await.expect("it told").as_deref(), Some("aside"));
+        aside.spawn(async move { told.send(name()).expect("the receiver is alive") }).await.expect("it doesn't panic");
+        assert_eq!(hear.await.expect("the task sent its name").as_deref(), Some("aside"));
         let panics = Worker::begin("panics", || panic!("on purpose"), async {});
-        assert!(!panics.expect("there is a thread to give").ended().await);
+        assert!(!panics.expect("a thread can be spawned").ended().await);
     }
 }

@@ -1,4 +1,4 @@
-//! Bodies that stop arriving.
+//! Idle timeout for HTTP bodies: fails a body whose sender stalls.
 
 use std::{
     pin::Pin,
@@ -11,39 +11,39 @@ use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use tokio::time::{Sleep, sleep};
 
-/// Why a body broke off.
+/// The error of a failed body.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Nothing of a body came for too long.
+/// No body data arrived within the idle timeout.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("timed out waiting for more of the body")]
 pub struct Idle;
 
-/// How a body failed, for whoever sees only what became of it further on.
+/// Why a body failed, for code that has passed the body on and sees only the resulting error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Broken {
-    /// It is not what its framing says, or its sender is gone.
+    /// The framing was invalid, or the sender disconnected.
     Off,
-    /// It stopped arriving.
+    /// The idle timeout expired.
     Idle,
 }
 
-/// A body that fails where nothing of it comes for too long.
+/// A body that fails if no frame arrives within the idle timeout.
 pub struct IdleTimeoutBody<B> {
     body: B,
     broken: Arc<OnceLock<Broken>>,
     idle: Duration,
-    /// Runs while the next piece is waited for: most bodies are there at once, and need none.
+    /// Runs only while a frame is awaited. Most bodies are available immediately, and never allocate a timer.
     timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl<B> IdleTimeoutBody<B> {
-    /// This body, which fails after so long without a piece.
+    /// Wraps `body` with the timeout `idle`.
     pub fn new(body: B, idle: Duration) -> Self {
         Self { body, broken: Arc::default(), idle, timer: None }
     }
 
-    /// Is set once the body has failed.
+    /// Returns a cell that is set to the reason if the body fails.
     pub fn broken(&self) -> Arc<OnceLock<Broken>> {
         Arc::clone(&self.broken)
     }

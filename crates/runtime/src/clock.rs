@@ -1,5 +1,5 @@
-//! The only clock: the wall clock and the monotonic clock of this node. Whoever needs one is handed a [`Clock`], so that a
-//! test or the simulation can set it, stop it, and let it jump.
+//! Injectable wall and monotonic clocks. Code that needs the time is given a [`Clock`], so that a test or the
+//! simulation can set it, stop it or make it jump.
 
 use std::{
     sync::Mutex,
@@ -8,15 +8,15 @@ use std::{
 
 use semel_core::id::Time;
 
-/// A reading of a monotonic clock: the time since an origin of the clock's own. Only differences mean anything.
+/// A monotonic clock reading: the time since an arbitrary origin. Only differences between readings are meaningful.
 pub type Monotonic = Duration;
 
-/// What tells the time.
+/// A source of time.
 pub trait Clock: Send + Sync + 'static {
-    /// Never goes back, knows no date.
+    /// The monotonic time, which never goes backwards.
     fn monotonic(&self) -> Monotonic;
 
-    /// The date as this node believes it, which may jump either way.
+    /// This node's wall-clock time, which may jump in either direction.
     fn wall(&self) -> Time;
 
     /// Time since boot, if known. Unlike the monotonic clock it includes system sleep, and unlike the wall clock it
@@ -29,7 +29,7 @@ pub trait Clock: Send + Sync + 'static {
 /// The clocks of the operating system.
 #[derive(Debug)]
 pub struct SystemClock {
-    // Tokio's instant and not the standard library's: it is the same clock, but follows a paused runtime.
+    // Tokio's `Instant` reads the same clock as the standard library's, but also follows a paused runtime.
     origin: tokio::time::Instant,
 }
 
@@ -45,7 +45,7 @@ impl Clock for SystemClock {
     }
 
     fn wall(&self) -> Time {
-        // A clock before 1970 is as wrong as one at 1970, and cluster time does not follow either.
+        // A time before 1970 becomes 1970. Both are wrong, and cluster time follows neither.
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Time(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
     }
@@ -56,32 +56,32 @@ impl Clock for SystemClock {
     }
 }
 
-/// A clock that stands still until it is told to move.
+/// A fake clock for tests, which moves only when told to.
 #[derive(Debug)]
 pub struct ManualClock {
     reading: Mutex<(Monotonic, Time)>,
 }
 
 impl ManualClock {
-    /// A clock that shows this date.
+    /// Creates a clock at this wall-clock time.
     pub fn at(wall: Time) -> Self {
         Self { reading: Mutex::new((Monotonic::ZERO, wall)) }
     }
 
-    /// Lets both clocks run on by this long.
+    /// Advances both the monotonic and the wall clock.
     pub fn advance(&self, by: Duration) {
         let mut reading = self.lock();
         reading.0 += by;
         reading.1 = reading.1.plus_ms(u64::try_from(by.as_millis()).unwrap_or(u64::MAX));
     }
 
-    /// Sets the date alone, forwards or back.
+    /// Sets only the wall clock, forwards or backwards.
     pub fn set_wall(&self, wall: Time) {
         self.lock().1 = wall;
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, (Monotonic, Time)> {
-        self.reading.lock().expect("no holder of a clock's reading panics")
+        self.reading.lock().expect("nothing panics while holding the clock's lock")
     }
 }
 
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_system_clock_shows_a_date_of_this_century_and_never_goes_back() {
+    fn the_system_clock_is_plausible_and_monotonic() {
         let clock = SystemClock::default();
         assert!(clock.wall() > Time(1_700_000_000_000));
         let first = clock.monotonic();

@@ -1,4 +1,4 @@
-//! Connects to a name with several addresses, of which the first may be silent (RFC 8305, "Happy Eyeballs").
+//! Happy Eyeballs (RFC 8305): connects to a host name with several addresses, even if the first one doesn't respond.
 
 use std::{io, net::SocketAddr, time::Duration};
 
@@ -8,13 +8,13 @@ use tokio::{
     time::sleep,
 };
 
-/// How long an address may be silent before the name's next one is tried beside it.
+/// How long to wait for one address before trying the next in parallel.
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
 
-/// A connection without Nagle's delay to any address of this name. `connect` tries one of them.
+/// Connects to any address of `name`, and sets `TCP_NODELAY`. `connect` makes one attempt.
 ///
 /// # Errors
-/// That of the look-up, or of the attempt that failed last.
+/// The DNS error, or the error of the last attempt to fail.
 pub async fn to_any<F: Future<Output = io::Result<TcpStream>>>(
     name: impl ToSocketAddrs,
     connect: impl Fn(SocketAddr) -> F,

@@ -1,4 +1,4 @@
-//! Durations as people write them, in flags and in keys whose name ends in a unit.
+//! Parses human-readable durations such as `1m30s`, in flags and in configuration keys whose name includes a unit.
 
 use std::{ops::Range, time::Duration};
 

@@ -1,11 +1,11 @@
-//! The only randomness: ids, keys and secrets are drawn here, from the operating system.
+//! Cryptographically secure randomness from the operating system. All ids, keys and secrets come from here.
 
 use semel_core::id::Uuid;
 
 /// `N` random bytes.
 ///
 /// # Panics
-/// When the operating system has no randomness to give: an id or a key that is not random is worse than none.
+/// If the operating system's generator fails. Stopping is safer than using a predictable id or key.
 pub fn bytes<const N: usize>() -> [u8; N] {
     let mut drawn = [0; N];
     fill(&mut drawn);
@@ -17,10 +17,10 @@ pub fn bytes<const N: usize>() -> [u8; N] {
 /// # Panics
 /// As [`bytes()`] does.
 pub fn fill(target: &mut [u8]) {
-    getrandom::fill(target).expect("the operating system gives randomness");
+    getrandom::fill(target).expect("the operating system's random generator works");
 }
 
-/// A fresh UUID of version 4 (RFC 9562): what makes a repeated request the same one.
+/// A random (version 4) UUID, RFC 9562. Used as a request id, so that a retry can be recognized.
 ///
 /// # Panics
 /// As [`bytes()`] does.
@@ -31,7 +31,7 @@ pub fn uuid() -> Uuid {
     Uuid(drawn)
 }
 
-/// A number from 0 to `most`, as good as even for the lengths of pauses.
+/// A random number in `0..=most`. It has a slight modulo bias, which doesn't matter for jitter.
 ///
 /// # Panics
 /// As [`bytes()`] does.

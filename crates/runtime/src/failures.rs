@@ -1,4 +1,5 @@
-//! Counts requests with a key as their callers experience them, and logs when a cause of failure begins and ends.
+//! Failure tracking: counts the results of requests with a key as callers see them, and logs when each cause of failure
+//! starts and stops.
 //!
 //! Nodes and proxies share it, so that one alert rule and one check of `semel doctor` cover both.
 
@@ -9,10 +10,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The latest requests, which `semel doctor` judges.
+/// How many of the latest requests are kept for `semel doctor` to evaluate.
 const RECENT_REQUESTS_MAX: usize = 100;
 const RECENT_AGE_MAX: Duration = Duration::from_secs(300);
-/// A success this soon after the first failure may be of a request that was already under way.
+/// The minimum length of an episode. An earlier success may belong to a request that was already in flight.
 const EPISODE_MIN: Duration = Duration::from_secs(1);
 /// An intermittent cause has ended only after this long without it.
 const QUIET: Duration = Duration::from_secs(60);
@@ -21,7 +22,7 @@ const INTERMITTENT_RETURNS: u32 = 2;
 
 macro_rules! causes {
     ($($Variant:ident $label:literal,)*) => {
-        /// Why a request failed. docs/operations/runbook.md explains each.
+        /// Why a request failed. docs/operations/runbook.md explains each cause.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Cause {
             $(#[doc = concat!("`", $label, "`")] $Variant,)*
@@ -90,14 +91,14 @@ pub struct Failures {
     state: Mutex<State>,
 }
 
-/// What the metrics show.
+/// A snapshot of the counts, for the metrics.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// Requests that were served or failed, without rejections.
     pub requests: u64,
     /// Requests that were served.
     pub served: u64,
-    /// By cause, since the start.
+    /// Failures by cause, since the process started.
     pub failed: BTreeMap<Cause, u64>,
     /// Of the latest requests, how many were served.
     pub recently_served: u64,
@@ -125,13 +126,13 @@ struct Episode {
     last: Instant,
     count: u64,
     since_served: u64,
-    /// How many episodes came before it without a quiet time.
+    /// How many earlier episodes of this cause led up to this one, each less than `QUIET` before the next.
     returns: u32,
     is_logged: bool,
 }
 
 impl Episode {
-    /// Time alone can make this true, because no request may follow the one that was served.
+    /// This can become true through time alone, because the successful request may be the last one for a while.
     fn has_ended(&self, now: Instant) -> bool {
         let is_intermittent = self.returns >= INTERMITTENT_RETURNS;
         self.since_served == 0
@@ -151,7 +152,7 @@ impl Failures {
         self.log_ends(ended);
     }
 
-    /// Ends the episodes whose time has come, and then reads or changes the state.
+    /// Closes any episodes that have ended, and then runs `action` on the state.
     fn with_state<T>(&self, action: impl FnOnce(&mut State, Instant) -> T) -> T {
         let (mut state, now) = (self.lock(), Instant::now());
         let ended = state.end_episodes(now);
@@ -173,7 +174,8 @@ impl Failures {
         }
     }
 
-    /// Counts a failed request. The first `detail` of an episode is logged; pass none if another line tells the story.
+    /// Counts a failed request. The first `detail` of an episode is logged; pass `None` if the failure is logged
+    /// elsewhere.
     pub fn failed(&self, cause: Cause, detail: Option<&dyn Display>) {
         let is_first_line = self.with_state(|state, now| state.fail(cause, detail.is_some(), now));
         let Some(detail) = detail.filter(|_| is_first_line) else { return };
@@ -190,7 +192,8 @@ impl Failures {
         self.with_state(|state, now| state.fail_later(cause, now));
     }
 
-    /// Watches requests whose caller may leave before the answer. One who leaves within `wait` has only ended a wait.
+    /// Tracks requests whose caller may disconnect before the response. Disconnecting within `wait` only ends a long
+    /// poll, and doesn't count as a timeout.
     pub fn pending(&self, requests: usize, wait: Duration) -> Pending<'_> {
         Pending { failures: self, requests, due: Instant::now() + wait }
     }
@@ -205,7 +208,8 @@ impl Failures {
     }
 }
 
-/// Counts its requests as timed out if it is dropped before they are answered. Otherwise a hang would count as nothing.
+/// Counts its requests as timed out if it is dropped before they are answered. Without it, a hang would not be counted
+/// at all.
 #[derive(Debug)]
 pub struct Pending<'a> {
     failures: &'a Failures,
@@ -214,7 +218,7 @@ pub struct Pending<'a> {
 }
 
 impl Pending<'_> {
-    /// The requests have their answers.
+    /// Marks the requests as answered.
     pub fn answered(mut self) {
         self.requests = 0;
     }
@@ -251,7 +255,7 @@ impl State {
         ended
     }
 
-    /// Returns whether this failure is the one of its episode to log.
+    /// Records a failure. Returns whether to log it, which happens once in each episode.
     fn fail(&mut self, cause: Cause, has_detail: bool, now: Instant) -> bool {
         if !cause.is_rejection() {
             self.requests += 1;

@@ -1,21 +1,21 @@
-//! How a node ends itself. A failed write, a damaged log or a stopped consensus core is final: going on could acknowledge
-//! what is not durable, so the process ends with one clear line and its supervisor starts it again.
+//! Fail-stop on fatal errors. After a failed write, a damaged log or a stopped Raft core, continuing could acknowledge
+//! data that is not durable. So the process exits with a one-line reason, and its supervisor restarts it.
 
 use std::{
     fmt::Display,
     sync::{Arc, RwLock},
 };
 
-/// The exit status of a node that ended itself.
+/// The exit status after a fatal error.
 pub const EXIT_STATUS: i32 = 70;
 
-/// What a test puts in the place of the end.
+/// A callback that replaces the exit, for tests.
 pub type Hook = Arc<dyn Fn(&str) + Send + Sync>;
 
 static HOOK: RwLock<Option<Hook>> = RwLock::new(None);
 
-/// Ends the process with `semel: fatal: {reason}` on stderr. Returns only where a test has [set a hook](set_hook): the
-/// caller then leaves what it was doing as if it had failed.
+/// Prints `semel: fatal: {reason}` to stderr and exits. It returns only if a test has [set a hook](set_hook), and the
+/// caller must then abandon its operation as failed.
 pub fn end(reason: impl Display) {
     let reason = reason.to_string();
     let hook = HOOK.read().unwrap_or_else(|poisoned| poisoned.into_inner()).clone();
@@ -26,7 +26,7 @@ pub fn end(reason: impl Display) {
     std::process::exit(EXIT_STATUS);
 }
 
-/// Calls `hook` with the reason instead of ending the process, from now on and in all of it. For tests.
+/// Makes every later fatal error in this process call `hook` instead of exiting. For tests.
 pub fn set_hook(hook: Hook) {
     *HOOK.write().unwrap_or_else(|poisoned| poisoned.into_inner()) = Some(hook);
 }

@@ -1,6 +1,8 @@
-//! What connections make the process keep in memory: answers that their clients have not taken, requests that are not
-//! answered. All of it together is bounded. Beyond the bound those connections end for which nothing was freed for the
-//! longest: whoever takes its answers, or keeps little, is never among them while somebody else doesn't.
+//! Memory budget for the connections of a port. It covers unanswered requests, and responses that clients have not read
+//! yet.
+//!
+//! When the budget is exceeded, the connections that have gone longest without freeing memory are closed. A client that
+//! reads its responses, or uses little memory, is therefore closed only after the stalled ones.
 
 use std::{
     collections::HashMap,
@@ -14,14 +16,14 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
-/// What all connections of a port keep.
+/// The budget that all connections of a port share.
 pub struct MemoryBudget {
     most: usize,
     total: AtomicUsize,
     accounts: Mutex<HashMap<usize, Weak<Account>>>,
 }
 
-/// What one connection keeps. Its requests carry it.
+/// The memory charged to one connection. Requests carry it in their extensions.
 pub struct Account {
     kept: Arc<MemoryBudget>,
     state: Mutex<State>,
@@ -30,25 +32,25 @@ pub struct Account {
 
 struct State {
     bytes: usize,
-    /// When some of it was last freed; or when it began, if it was nothing before.
+    /// When the connection last freed memory, or when its usage last rose from zero.
     freed: Instant,
-    /// It was too much, and counts no more.
+    /// The connection was evicted, and its memory is not counted any more.
     is_over: bool,
 }
 
-/// A part of it, until it is dropped.
+/// A charge to an [`Account`], released on drop.
 pub struct Share {
     account: Arc<Account>,
     bytes: usize,
 }
 
 impl MemoryBudget {
-    /// At most so many bytes.
+    /// Creates a budget of `most` bytes.
     pub fn new(most: usize) -> Arc<Self> {
         Arc::new(Self { most, total: AtomicUsize::new(0), accounts: Mutex::default() })
     }
 
-    /// Of one more connection.
+    /// Opens an account for a new connection.
     pub fn account(self: &Arc<Self>) -> Arc<Account> {
         let state = State { bytes: 0, freed: Instant::now(), is_over: false };
         let account = Arc::new(Account { kept: Arc::clone(self), state: Mutex::new(state), ended: Notify::new() });
@@ -56,9 +58,10 @@ impl MemoryBudget {
         account
     }
 
-    /// Ends connections until a quarter is free.
+    /// Evicts connections until a quarter of the budget is free.
     fn make_room(&self) {
-        // Dropped after the table is free again: the last one of a connection asks for it.
+        // Declared first so that it is dropped after the lock: dropping the last reference to an account locks the
+        // table.
         let mut accounts = Vec::new();
         let table = self.accounts.lock();
         if self.total.load(Ordering::Relaxed) <= self.most {
@@ -71,7 +74,8 @@ impl MemoryBudget {
             };
             (bytes, freed, account)
         }));
-        // Whoever keeps far less than the others is not in the way: a claim that waits, say, while somebody floods.
+        // Connections far below the average usage go last. For example, a waiting claim survives another client's
+        // flood.
         let keeping = accounts.iter().filter(|(bytes, ..)| *bytes > 0).count();
         let little = self.total.load(Ordering::Relaxed) / keeping.max(1) / 8;
         accounts.sort_by_key(|(bytes, freed, _)| (*bytes < little, *freed));
@@ -86,24 +90,24 @@ impl MemoryBudget {
 }
 
 impl Account {
-    /// Of a connection that nobody bounds.
+    /// An account without a limit.
     pub fn unbounded() -> Arc<Self> {
         MemoryBudget::new(usize::MAX).account()
     }
 
-    /// So much more is kept.
+    /// Charges `bytes` to the account until the result is dropped.
     pub fn keep(self: &Arc<Self>, bytes: usize) -> Share {
         let mut share = Share { account: Arc::clone(self), bytes: 0 };
         share.add(bytes);
         share
     }
 
-    /// These, until the last part of them is gone, wherever they wait.
+    /// Charges `bytes` to the account until every clone and slice of the result has been dropped.
     pub fn bytes(self: &Arc<Self>, bytes: Bytes) -> Bytes {
         self.keep(bytes.len()).with(bytes)
     }
 
-    /// Returns once the connection must end.
+    /// Returns once the connection has been evicted and must close.
     pub async fn is_over(&self) {
         self.ended.notified().await;
     }
@@ -125,7 +129,7 @@ impl Drop for Account {
 }
 
 impl Share {
-    /// So much more.
+    /// Increases the charge by `bytes`.
     pub fn add(&mut self, bytes: usize) {
         let kept = &self.account.kept;
         {
@@ -145,12 +149,12 @@ impl Share {
         }
     }
 
-    /// So much at least.
+    /// Increases the charge to at least `bytes`.
     pub fn raise_to(&mut self, bytes: usize) {
         self.add(bytes.saturating_sub(self.bytes));
     }
 
-    /// Lasts as long as any part of these.
+    /// Attaches the charge to `bytes`, so that it lasts until every clone and slice has been dropped.
     pub fn with(self, bytes: Bytes) -> Bytes {
         struct Owned {
             bytes: Bytes,
@@ -187,17 +191,17 @@ mod tests {
     }
 
     #[test]
-    fn whoever_takes_nothing_makes_room() {
+    fn the_stalled_connection_is_evicted() {
         let kept = MemoryBudget::new(1000);
         let (stalled, busy, idle) = (kept.account(), kept.account(), kept.account());
         let held = stalled.keep(400);
         let mut share = busy.keep(400);
         drop(busy.keep(1));
         share.add(200);
-        assert!(!is_over(&stalled) && !is_over(&busy), "it is just enough");
+        assert!(!is_over(&stalled) && !is_over(&busy), "usage is exactly at the limit");
         share.add(1);
         assert!(is_over(&stalled) && !is_over(&busy) && !is_over(&idle));
-        // What has ended counts no more, however it goes on.
+        // An evicted connection is not counted, even if it is charged again.
         drop((held, stalled.keep(5000)));
         assert_eq!(kept.total.load(Ordering::Relaxed), 601);
         drop(share);
@@ -207,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_keeps_little_stays_however_long_it_waits() {
+    fn a_connection_that_uses_little_memory_is_evicted_last() {
         let kept = MemoryBudget::new(1000);
         let (waiting, flood, other) = (kept.account(), kept.account(), kept.account());
         let held = (waiting.keep(20), flood.keep(580), other.keep(400));
@@ -217,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_count_until_their_last_part_is_gone() {
+    fn bytes_are_charged_until_their_last_slice_is_dropped() {
         let kept = MemoryBudget::new(1000);
         let account = kept.account();
         let whole = account.bytes(Bytes::from_static(b"0123456789"));
@@ -229,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_keeps_more_than_all_may_ends_itself() {
+    fn a_connection_that_exceeds_the_whole_budget_is_evicted() {
         let kept = MemoryBudget::new(1000);
         let account = kept.account();
         let mut share = account.keep(10);

@@ -1,7 +1,8 @@
-//! Every metric, its name and what it means, in one place. What `/metrics` shows is exactly this table.
+//! Prometheus metrics. The table in this module declares the name and help text of everything that `/metrics` exports.
 //!
-//! Labels are words of closed sets: methods, answers, codes. Never a key: those are the callers' own, and there is no
-//! bound on them. Tenants and operations are named only where the configuration wants it, and only so many.
+//! To bound cardinality, label values come from fixed sets, such as methods, answers and error codes. An idempotency
+//! key is never a label: it is the caller's data, and there is no limit on how many exist. Tenants and operations are
+//! labels only if the configuration enables that, and their number is capped.
 
 use std::{fmt, sync::atomic::Ordering, time::Duration};
 
@@ -21,7 +22,7 @@ use crate::failures::{Cause, Report};
 /// The content type of [`Metrics::encode`].
 pub const CONTENT_TYPE: &str = prometheus_text::CONTENT_TYPE;
 
-/// A call and how it ended.
+/// Labels: a request's method and result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct Ended {
     method: &'static str,
@@ -29,13 +30,13 @@ pub struct Ended {
     answer: &'static str,
 }
 
-/// A call.
+/// Label: a request's method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct Called {
     method: &'static str,
 }
 
-/// Why a connection or a piece of work was turned away.
+/// Label: why a connection or a piece of work was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct Why {
     reason: &'static str,
@@ -89,7 +90,7 @@ pub struct JwtRejection {
     pub reason: &'static str,
 }
 
-/// What this process is.
+/// Labels: this process's version and storage engine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct Build {
     version: &'static str,
@@ -112,7 +113,7 @@ pub struct OfMember {
 }
 
 impl OfMember {
-    /// The member of this number.
+    /// The label for this node id.
     pub fn new(node: u64) -> Self {
         Self { node }
     }
@@ -132,13 +133,13 @@ pub struct OfTenant {
 }
 
 impl OfTenant {
-    /// The tenant of this name.
+    /// The label for this tenant.
     pub fn new(tenant: &str) -> Self {
         Self { tenant: tenant.to_owned() }
     }
 }
 
-/// A tenant's operation. Both are empty for the sum of those that are not named.
+/// A tenant's operation. Both labels are empty in the series that sums all operations without a series of their own.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct OfOperation {
     /// The tenant.
@@ -150,12 +151,12 @@ pub struct OfOperation {
 type Decimal = Gauge<f64, std::sync::atomic::AtomicU64>;
 type Seconds = Family<Called, Histogram>;
 
-/// 50 µs to 13 s, each bound twice the one before: from a fast fsync to the longest call that isn't waiting.
+/// Latency buckets that double from 50 µs to 13 s: from a fast fsync to the slowest request that isn't a long poll.
 fn seconds() -> Histogram {
     Histogram::new(exponential_buckets(50e-6, 2.0, 19))
 }
 
-/// Declares the fields, their names and their meaning once.
+/// Declares a struct of metrics from one table of fields, metric names and help texts.
 #[macro_export]
 macro_rules! declare_metrics {
     ($about:literal $Name:ident; $($field:ident: $Type:ty = $new:expr, $name:literal, $help:literal;)*) => {
@@ -170,7 +171,7 @@ macro_rules! declare_metrics {
                 let mut registry = prometheus_client::registry::Registry::default();
                 $(
                     let $field: $Type = $new;
-                    // The encoder puts `_total` behind the names of counters.
+                    // The encoder appends `_total` to the names of counters.
                     registry.register($name.trim_end_matches("_total"), $help, $field.clone());
                 )*
                 Self { registry, $($field,)* }
@@ -178,7 +179,7 @@ macro_rules! declare_metrics {
         }
 
         impl $Name {
-            /// All of it in the text format of Prometheus.
+            /// Encodes all metrics in the Prometheus text format.
             pub fn encode(&self) -> String {
                 let mut text = String::new();
                 prometheus_client::encoding::prometheus_text::encode(&mut text, &self.registry)
@@ -187,7 +188,7 @@ macro_rules! declare_metrics {
             }
         }
 
-        /// Every name with its meaning, in the table's order.
+        /// Every metric's name and help text, in the table's order.
         pub const NAMES: &[(&str, &str)] = &[$(($name, $help),)*];
     };
 }
@@ -430,14 +431,14 @@ impl fmt::Debug for Metrics {
 }
 
 impl Metrics {
-    /// Metrics of a node with this engine.
+    /// Creates the metrics of a node that uses this storage engine.
     pub fn new(store: &'static str) -> Self {
         let metrics = Self::default();
         metrics.build.get_or_create(&Build { version: env!("CARGO_PKG_VERSION"), store }).set(1);
         metrics
     }
 
-    /// Counts a call that was answered: with this answer (`new`, …; `ok` where there is but one kind).
+    /// Counts a successful request. `answer` is its kind, such as `new`, or `ok` if the method has only one.
     pub fn answered(&self, method: impl Into<&'static str>, answer: &'static str, took: Duration) {
         self.ended(method, answer, took);
     }
@@ -462,7 +463,7 @@ impl Metrics {
     }
 }
 
-/// Shows a position, an index, a count as a gauge, which counts in i64.
+/// Converts a position, index or count to a gauge's `i64`, saturating.
 pub fn gauge_value(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
@@ -472,7 +473,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_name_is_shown_with_its_meaning() {
+    fn every_metric_is_exported_with_its_help_text() {
         let metrics = Metrics::new("fjall");
         metrics.answered("Claim", "new", Duration::from_millis(3));
         metrics.refused_connection("connections_max");
@@ -512,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn names_follow_one_rule() {
+    fn metric_names_follow_the_naming_convention() {
         let mut seen = std::collections::BTreeSet::new();
         for (name, help) in NAMES {
             assert!(seen.insert(name), "{name} twice");

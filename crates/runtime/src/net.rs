@@ -1,5 +1,5 @@
-//! The way to other machines: connect and listen. Whoever needs a connection is handed a [`Net`], so that the simulation
-//! can put a network of its own underneath: one that loses, delays and cuts.
+//! Network abstraction for connecting and listening. Code that needs a connection is given a [`Net`], so that the
+//! simulation can substitute a network that drops, delays and partitions.
 
 use std::{
     io,
@@ -21,7 +21,7 @@ use tokio::{
     time::Instant,
 };
 
-/// Bytes to and from another machine.
+/// A bidirectional byte stream.
 pub trait Io: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Io for T {}
@@ -29,14 +29,14 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> Io for T {}
 /// A connection.
 pub type Stream = Box<dyn Io>;
 
-/// Whom the certificate at the other end of a connection names.
+/// The identity in the certificate that the other end of a connection presented.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateIdentity {
-    /// By URI.
+    /// Its URI subject alternative names.
     pub uris: Vec<String>,
-    /// By DNS name.
+    /// Its DNS subject alternative names.
     pub names: Vec<String>,
-    /// Until when.
+    /// When the certificate expires.
     pub not_after: Time,
 }
 
@@ -44,72 +44,73 @@ pub struct CertificateIdentity {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CertifiedNode(pub NodeId);
 
-/// Whether a good credential was shown on a connection. Shared by the connection, its requests and whoever bounds it.
+/// Whether a request on a connection has presented a valid credential. Shared by the connection, its requests and the
+/// connection guard.
 #[derive(Debug, Default)]
 pub struct Authenticated(AtomicBool);
 
 impl Authenticated {
-    /// A good credential was shown.
+    /// Marks the connection as authenticated.
     pub fn prove(&self) {
-        // Most of the time it was long ago.
+        // Usually it is already set, so avoid the write.
         if !self.is_proven() {
             self.0.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Whether one was.
+    /// Whether the connection has authenticated.
     pub fn is_proven(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// From this moment on a connection takes nothing new: it is about to be cut.
+/// When a connection reaches its maximum age. It then takes no new requests, and is closed soon afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retires(pub Instant);
 
 /// A connection that was accepted.
 pub struct Accepted {
-    /// Its bytes.
+    /// The byte stream.
     pub stream: Stream,
-    /// Where it comes from.
+    /// The remote address.
     pub from: SocketAddr,
-    /// Whom the other end's certificate names, where it has shown one.
+    /// The identity in the client's certificate, if it presented one.
     pub shown: Option<Arc<CertificateIdentity>>,
-    /// Which node that is, where it is one.
+    /// The cluster node that the certificate names, if any.
     pub node: Option<CertifiedNode>,
-    /// When it should take no more, if ever. It is cut a while later.
+    /// When the connection reaches its maximum age, if it has one. It is closed after a grace period.
     pub retires: Option<Retires>,
 }
 
-/// What connects.
+/// A network: opens outgoing connections and listeners.
 pub trait Net: Send + Sync + 'static {
-    /// Connects to `HOST:PORT`. Small messages leave at once.
+    /// Connects to `HOST:PORT`, with Nagle's algorithm disabled.
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>>;
 
-    /// The same, to this node and nobody else, as far as whoever listens there can show who it is.
+    /// Like `connect`, but also verifies that the other end is this node, if the transport can authenticate it.
     fn connect_to<'a>(&'a self, _node: NodeId, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
         self.connect(address)
     }
 
-    /// Takes this address, or any free port where the port is 0. Whoever connects before [`Listener::open`] may be refused.
+    /// Binds `address`, or a free port if its port is 0. Connections may be refused until [`Listener::open`].
     fn listen(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>>;
 }
 
-/// What listens. Dropping it gives the port back.
+/// A bound port. Dropping it releases the port.
 pub trait Listener: Send + Sync + 'static {
-    /// From now on connections come about. Until then they are refused, where the network can do that: a caller of a node
-    /// that still reads its log goes to another one at once.
+    /// Starts listening. Until then connections are refused, if the network supports that, so that a client of a node
+    /// that is still reading its log fails over to another node immediately.
     ///
     /// # Errors
-    /// Whatever the operating system says: that another process has opened the address meanwhile.
+    /// The operating system's error, for example if another process has started listening on the address meanwhile.
     fn open(&self) -> io::Result<()> {
         Ok(())
     }
 
-    /// The next connection, and where it comes from. Small messages leave at once on it.
+    /// Accepts the next connection, with Nagle's algorithm disabled, and returns it with its remote address.
     fn accept(&self) -> BoxFuture<'_, io::Result<(Stream, SocketAddr)>>;
 
-    /// The same, with everything that is known of it.
+    /// Like `accept`, but also returns the connection's TLS identity and maximum age.
     fn accepted(&self) -> BoxFuture<'_, io::Result<Accepted>> {
         Box::pin(async move {
             let (stream, from) = self.accept().await?;
@@ -117,29 +118,29 @@ pub trait Listener: Send + Sync + 'static {
         })
     }
 
-    /// Where it listens.
+    /// The bound address.
     ///
     /// # Errors
-    /// Whatever the operating system says.
+    /// The operating system's error.
     fn local_addr(&self) -> io::Result<SocketAddr>;
 }
 
 /// The network of the operating system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TcpNet {
-    /// Where connections come from, where that is fixed.
+    /// The source address for outgoing connections, if it is fixed.
     from: Option<IpAddr>,
 }
 
 impl TcpNet {
-    /// Connections come from the address that is listened on, where that is one address: on a machine with several, what
-    /// a firewall lets in is then what it sees come out.
+    /// Makes outgoing connections use the listening address as their source, unless it is a wildcard. On a multi-homed
+    /// host, firewalls then see the same address in both directions.
     pub fn beside(listening: IpAddr) -> Self {
         Self { from: Some(listening).filter(|ip| !ip.is_unspecified()) }
     }
 
     async fn connect_from(&self, to: SocketAddr) -> io::Result<TcpStream> {
-        // From loopback nothing but loopback can be reached.
+        // A loopback source address can only reach loopback.
         let fits = |from: &IpAddr| from.is_ipv4() == to.is_ipv4() && from.is_loopback() == to.ip().is_loopback();
         let Some(from) = self.from.filter(fits) else { return TcpStream::connect(to).await };
         let socket = if to.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
@@ -159,8 +160,9 @@ impl Net for TcpNet {
     fn listen(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
             let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-            // As after every restart: connections of the process before may linger. A free port has none, and must not be
-            // one that another process has taken and not opened yet; after a restart it is no free one any more.
+            // A fixed port needs SO_REUSEADDR, because connections of the previous process may linger after a restart.
+            // Port 0 is bound without it, or the kernel could pick a port that another process has bound but not opened
+            // yet. It is set afterwards, because a restart will bind the same port as a fixed one.
             socket.set_reuseaddr(address.port() != 0)?;
             socket.bind(address)?;
             socket.set_reuseaddr(true)?;
@@ -171,7 +173,7 @@ impl Net for TcpNet {
     }
 }
 
-/// An address that is this process's, and what listens there once it is open.
+/// A bound socket, which becomes a listener when it is opened.
 struct Taken {
     address: SocketAddr,
     socket: Mutex<Option<TcpSocket>>,
@@ -204,7 +206,7 @@ impl Listener for TcpListener {
     fn accept(&self) -> BoxFuture<'_, io::Result<(Stream, SocketAddr)>> {
         Box::pin(async move {
             let (stream, from) = TcpListener::accept(self).await?;
-            // A socket where this fails is broken, which its first read will tell.
+            // If this fails the socket is broken, and the first read will report that.
             let _ = stream.set_nodelay(true);
             Ok((Box::new(stream) as Stream, from))
         })
@@ -229,7 +231,7 @@ pub fn without_wildcard(address: &str, other: &str) -> Option<String> {
     (!is_wildcard(other)).then(|| format!("{host}:{port}"))
 }
 
-/// What counts as one address: IPv4 as it is, of IPv6 the first 64 bits, which one client has to itself.
+/// The key for per-address limits: an IPv4 address, or an IPv6 /64 prefix, since one client usually has a whole /64.
 pub fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(address) => IpAddr::V4(address),
@@ -244,7 +246,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_one_side_writes_the_other_reads() {
+    async fn bytes_arrive_at_the_other_end() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let net = TcpNet::default();
@@ -260,7 +262,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_address_is_taken_before_it_is_open() {
+    async fn a_bound_port_refuses_connections_until_it_is_opened() {
         let net = TcpNet::default();
         let listener = net.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -274,7 +276,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn of_two_who_took_an_address_one_opens_it() {
+    async fn only_one_of_two_sockets_bound_to_an_address_can_listen() {
         let net = TcpNet::default();
         let first = net.listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
         let address = first.local_addr().unwrap();

@@ -1,4 +1,4 @@
-//! The parts of every rate limit: a leaky bucket, and a bounded map to keep one bucket per caller.
+//! Rate limiting: a leaky bucket, and a bounded map to keep one bucket per caller.
 
 use std::{collections::HashMap, hash::Hash, mem, num::NonZeroU32, time::Duration};
 

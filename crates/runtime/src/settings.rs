@@ -1,4 +1,4 @@
-//! Checked settings that several layers of a node share. The `semel` crate reads them from the configuration.
+//! Validated settings that several layers of a node share. The `semel` crate reads them from the configuration.
 
 use std::{num::NonZeroU32, time::Duration};
 
@@ -6,10 +6,10 @@ use semel_core::limits;
 
 use crate::listener::Heads;
 
-/// Timing of consensus.
+/// Raft's timing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaftTimes {
-    /// Between two heartbeats of a leader.
+    /// The interval between a leader's heartbeats.
     pub heartbeat: Duration,
     /// Shortest time without a leader before an election.
     pub election_min: Duration,
@@ -17,48 +17,48 @@ pub struct RaftTimes {
     pub election_max: Duration,
 }
 
-/// What a node does at most.
+/// A node's resource limits and timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeLimits {
-    /// Size of a segment of the log.
+    /// The size of a write-ahead log segment.
     pub wal_segment_bytes: u64,
-    /// Size of the log at which a snapshot is taken, unless the last one is larger.
+    /// The log size that triggers a snapshot. If the last snapshot is larger, its size is the threshold instead.
     pub snapshot_log_bytes: u64,
-    /// Bytes of the disk that are held back, where they are named.
+    /// The disk space to keep free, in bytes, if it is configured.
     pub disk_reserve: Option<u64>,
-    /// How long a proposed command is waited for.
+    /// How long to wait for a proposed command to be applied.
     pub propose_timeout: Duration,
-    /// From the beginning of one round of checking the disk to the next one's.
+    /// The interval between the starts of two scrubs, which check the files on disk for corruption.
     pub scrub: Duration,
-    /// Connections of clients.
+    /// The maximum number of client connections.
     pub connections_max: usize,
-    /// Connections from one address.
+    /// The maximum number of connections from one address.
     pub connections_per_address_max: usize,
     /// How long a connection may be open without a request.
     pub idle: Duration,
-    /// How long a connection may be open without a good credential.
+    /// How long a connection may stay open without authenticating.
     pub unauthenticated: Duration,
-    /// Calls without a good credential from one address, a second.
+    /// The maximum failed authentications per second from one address.
     pub authentication_failures_per_s: u32,
-    /// Requests as they arrive.
+    /// Limits on incoming requests.
     pub requests: Requests,
 }
 
 impl NodeLimits {
-    /// Bytes of the disk that are held back.
+    /// The disk space to keep free: the configured value, or a default based on the segment size.
     pub fn disk_reserve_bytes(&self) -> u64 {
         self.disk_reserve.unwrap_or(limits::DISK_RESERVE_SEGMENTS * self.wal_segment_bytes)
     }
 }
 
-/// The requests of a port.
+/// Limits on the requests of a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Requests {
-    /// Their heads.
+    /// Limits on the request line and headers.
     pub heads: Heads,
-    /// How long their bodies may pause.
+    /// The longest pause allowed within a request body.
     pub body_idle: Duration,
-    /// How many of one caller.
+    /// Per-caller rate limits.
     pub rates: RequestRates,
 }
 
@@ -72,19 +72,20 @@ impl Default for Requests {
     }
 }
 
-/// How many calls; none where there is no bound.
+/// Rate limits, in requests per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RequestRates {
-    /// Of one credential, a second.
+    /// The limit for one credential, if any.
     pub token_per_s: Option<u32>,
-    /// Of all credentials of a tenant, a second.
+    /// The limit for all of a tenant's credentials together, if any.
     pub tenant_per_s: Option<u32>,
-    /// Of a tenant while another one calls modestly, a second; none where it goes by the processors.
+    /// The rate to which a flooding tenant is throttled while another tenant has modest traffic. `None` derives it from
+    /// the number of CPUs.
     pub flood_per_s: Option<u32>,
 }
 
 impl RequestRates {
-    /// The calls a second that a flood is slowed to on this machine.
+    /// The requests per second to which a flooding tenant is throttled on this machine.
     pub fn flood(&self) -> NonZeroU32 {
         let processors = || std::thread::available_parallelism().map_or(1, |count| count.get() as u32);
         let per_s = self.flood_per_s.unwrap_or_else(|| processors() * limits::FLOOD_PER_S_PER_PROCESSOR);
@@ -92,11 +93,11 @@ impl RequestRates {
     }
 }
 
-/// Where a node is reached.
+/// A node's advertised addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Addresses {
-    /// By other members.
+    /// The address for other members.
     pub peer: String,
-    /// By clients.
+    /// The address for clients.
     pub client: String,
 }

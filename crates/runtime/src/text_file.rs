@@ -12,7 +12,7 @@ use toml_parser::{
 /// Reads a UTF-8 file.
 ///
 /// # Errors
-/// The system's, or `InvalidData` with the line and the encoding.
+/// The I/O error, or `InvalidData` with the line and the encoding.
 pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
     decode(&fs::read(path)?).map(str::to_owned).map_err(invalid)
 }

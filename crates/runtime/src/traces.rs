@@ -1,7 +1,7 @@
-//! Spans of calls, for whoever collects traces (OpenTelemetry, feature `otel`). Without the feature there are none, and
-//! nothing of this costs anything.
+//! Distributed tracing of requests with OpenTelemetry. Without the `otel` feature, every function here is a no-op.
 //!
-//! What a span tells is words of closed sets and keyed hashes of records: never a key, an operation, a tenant.
+//! Span attributes are values from fixed sets and keyed hashes of records. They never include a key, operation or
+//! tenant.
 
 #[cfg(not(feature = "otel"))]
 use futures_util::future::BoxFuture;
@@ -12,55 +12,55 @@ mod on;
 #[cfg(feature = "otel")]
 pub use on::{Parent, TARGET, answered, here, named, own, parent, part_of, pass_on, record, within};
 
-/// The trace that a request belongs to: nobody asks.
+/// A request's parent trace context. Empty without `otel`.
 #[cfg(not(feature = "otel"))]
 #[derive(Clone, Copy, Debug)]
 pub struct Parent;
 
-/// The trace that the request with these fields belongs to.
+/// Extracts the parent context from request headers. A no-op without `otel`.
 #[cfg(not(feature = "otel"))]
 pub fn parent(_: &http::HeaderMap) -> Parent {
     Parent
 }
 
-/// The trace that this text names.
+/// Parses a `traceparent` value. A no-op without `otel`.
 #[cfg(not(feature = "otel"))]
 pub fn named(_: Option<&str>) -> Parent {
     Parent
 }
 
-/// The present span, as the trace that whoever is asked next belongs to.
+/// The current span as a `traceparent` value. Always `None` without `otel`.
 #[cfg(not(feature = "otel"))]
 pub fn own() -> Option<String> {
     None
 }
 
-/// Says among these fields that whoever gets them belongs to the present span.
+/// Injects the current span into outgoing headers. A no-op without `otel`.
 #[cfg(not(feature = "otel"))]
 pub fn pass_on(_: &mut http::HeaderMap) {}
 
-/// This future, which goes on in a task of its own.
+/// Returns `future` unchanged. With `otel`, attaches it to the current span.
 #[cfg(not(feature = "otel"))]
 pub fn here<F: Future>(future: F) -> F {
     future
 }
 
-/// This future.
+/// Returns `future` unchanged. With `otel`, runs it in a new span if there is a parent.
 #[cfg(not(feature = "otel"))]
 pub fn part_of<'a, T>(_: Parent, _: &'static str, future: BoxFuture<'a, T>) -> BoxFuture<'a, T> {
     future
 }
 
-/// This future.
+/// Returns `future` unchanged. With `otel`, runs it in a new span.
 #[cfg(not(feature = "otel"))]
 pub fn within<F: Future>(_: &'static str, _: Parent, future: F) -> impl Future<Output = F::Output> {
     future
 }
 
-/// Says which record the present call is about.
+/// Sets the current span's `record` attribute. A no-op without `otel`.
 #[cfg(not(feature = "otel"))]
 pub fn record(_: &[u8]) {}
 
-/// Says how the present call was answered.
+/// Sets the current span's `answer` attribute. A no-op without `otel`.
 #[cfg(not(feature = "otel"))]
 pub fn answered(_: &'static str) {}

@@ -1,4 +1,4 @@
-//! The value of an environment variable that holds a path, an address or a secret.
+//! Validates environment variables that hold a path, an address or a secret.
 //!
 //! `docker run --env-file`, Kubernetes and the forms of hosting platforms pass on quotes and comments that a shell would
 //! have removed. As part of a path they would name another directory, so they are refused.

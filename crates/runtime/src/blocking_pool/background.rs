@@ -1,8 +1,10 @@
-//! Long work (merges, snapshots, backups) shares processors and disk with calls. It offers its processor as it goes; and where it has
-//! time it is spread out, so that calls meet a little of it for long instead of all of it at once (on such stalls: Luo and Carey, "On
-//! Performance Stability in LSM-based Storage Systems", 2019).
+//! Throttling of background jobs (store merges, snapshots and backups), which compete with requests for CPU and disk.
 //!
-//! What is known here is the whole process's, as processors and disk are.
+//! A job yields the CPU regularly. If it is ahead of schedule it also sleeps, so that requests see a small slowdown for
+//! longer instead of a stall. On such stalls, see Luo and Carey, "On Performance Stability in LSM-based Storage
+//! Systems", 2019.
+//!
+//! The state here is process-wide, because the CPUs and the disk are shared too.
 
 use std::{
     cell::Cell,
@@ -15,33 +17,35 @@ use semel_core::limits;
 
 use super::SIMULATED;
 
-/// Bytes that logs and overlays have taken in.
+/// Total bytes written to write-ahead logs and store overlays. It measures foreground load, and serves as the clock for
+/// jobs' deadlines.
 static TAKEN_IN: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
-    /// Bytes since the last look at the clock.
+    /// Bytes processed since this thread last read the clock.
     static DONE: Cell<usize> = const { Cell::new(0) };
-    /// When the processor is offered next.
+    /// When this thread next yields the CPU.
     static NEXT: Cell<Option<Instant>> = const { Cell::new(None) };
     static THROTTLE: Cell<Option<Throttle>> = const { Cell::new(None) };
 }
 
-/// Work that no call waits for. Its figures may be rough: only its pace hangs on them.
+/// A job that no request waits for. The figures may be estimates, because they affect only its pace.
 #[derive(Clone, Copy, Debug)]
 pub struct BackgroundJob {
-    /// Bytes that it writes.
+    /// The number of bytes that the job writes.
     pub bytes: u64,
-    /// How often it tells [`give_way`] of each.
+    /// How many times the job reports each byte to [`give_way`].
     pub passes: u64,
-    /// It is to be done by the time that logs and overlays have taken in so many bytes more.
+    /// The deadline: the job should finish before this many more bytes of foreground writes have arrived.
     pub within: u64,
 }
 
 impl BackgroundJob {
-    /// Does the work on a disk with so many bytes `free`. It rests in [`give_way`] while somebody writes, unless it is behind, or
-    /// the disk could fill meanwhile. So it must hold nothing that a call waits for.
+    /// Runs `work` with throttling, on a disk that has `free` bytes left. It sleeps in [`give_way`] while there are
+    /// foreground writes, unless it is behind schedule or the disk could fill up meanwhile. So `work` must not hold a
+    /// lock that a request needs.
     pub fn run_throttled<T>(self, free: u64, work: impl FnOnce() -> T) -> T {
-        /// Also behind a panic the thread goes on to other work.
+        /// Clears the throttle even after a panic, because the thread is reused.
         struct Ends;
         impl Drop for Ends {
             fn drop(&mut self) {
@@ -56,18 +60,18 @@ impl BackgroundJob {
     }
 }
 
-/// Bytes that the work at leisure on this thread has got through, in all its passes.
+/// The bytes that this thread's throttled job has processed, over all its passes.
 #[cfg(any(test, feature = "test-util"))]
 pub fn throttled_bytes_done() -> Option<u64> {
     THROTTLE.get().map(|throttle| throttle.done)
 }
 
-/// How far such work is.
+/// The progress of a throttled job.
 #[derive(Clone, Copy)]
 struct Throttle {
     work: BackgroundJob,
     done: u64,
-    /// What had been taken in when it began, and at the end of its last stretch.
+    /// `TAKEN_IN` when the job began, and at the end of its last stretch of work.
     first: u64,
     last: u64,
     works_since: Instant,
@@ -78,7 +82,7 @@ impl Throttle {
         Self { work, done: 0, first: taken_in, last: taken_in, works_since: now }
     }
 
-    /// So many bytes more are done: for how long it rests now.
+    /// Records `bytes` of progress, and returns how long to sleep.
     fn rest(&mut self, bytes: u64, taken_in: u64, now: Instant) -> Duration {
         self.done += bytes;
         let worked = now - self.works_since;
@@ -97,16 +101,16 @@ impl Throttle {
     }
 }
 
-/// A log or an overlay has taken in so many bytes more.
+/// Records `bytes` of foreground writes to a write-ahead log or store overlay.
 pub fn taken_in(bytes: usize) {
     TAKEN_IN.fetch_add(bytes as u64, Ordering::Relaxed);
 }
 
-/// Long work has got through so many bytes more: now and then it offers its processor to other threads. One that is woken for a
-/// call would else wait for the end of this one's time slice, for milliseconds, even where another processor is idle.
+/// Reports `bytes` of progress by a background job, and occasionally yields the CPU. Otherwise a thread that is woken
+/// for a request can wait milliseconds for this thread's time slice to end, even if another CPU is idle.
 ///
-/// It goes on for at least as long as it had to wait, so that on a busy machine it keeps half of its speed. Only
-/// [at leisure](BackgroundJob::run_throttled) it rests besides.
+/// After yielding, the job runs for at least as long as it waited, so it keeps half its speed on a busy machine. Only a
+/// [throttled](BackgroundJob::run_throttled) job also sleeps.
 pub fn give_way(bytes: usize) {
     DONE.set(DONE.get() + bytes);
     if DONE.get() < limits::GIVE_WAY_BYTES {
@@ -134,11 +138,12 @@ mod tests {
 
     const STRETCH: Duration = limits::LEISURE_STRETCH;
     const WORK: BackgroundJob = BackgroundJob { bytes: 10_000_000, passes: 2, within: 5_000_000 };
-    /// Of [`WORK`] in a stretch, and the stretches of all of it.
+    /// The bytes of [`WORK`] done in one stretch, and the number of stretches that it takes.
     const PIECE: u64 = 10_000;
     const STRETCHES: u32 = 2000;
 
-    /// Does `work` beside so many bytes taken in for each stretch of time: how long it took, and what was taken in meanwhile.
+    /// Simulates `work` with `per_stretch` bytes of foreground writes in each stretch of time. Returns how long it
+    /// took, and the foreground bytes written meanwhile.
     fn beside(work: BackgroundJob, per_stretch: f64) -> (Duration, u64) {
         let began = Instant::now();
         let (mut throttle, mut took) = (Throttle::begin(work, 77, began), Duration::ZERO);
@@ -152,23 +157,27 @@ mod tests {
     }
 
     #[test]
-    fn it_rests_only_while_somebody_writes() {
+    fn a_job_sleeps_only_during_foreground_writes() {
         assert_eq!(beside(WORK, 0.0).0, STRETCH * STRETCHES);
         assert_eq!(beside(WORK, 10.0).0, STRETCH * STRETCHES * (1 + limits::LEISURE_RESTS));
     }
 
     #[test]
-    fn it_is_spread_over_the_time_that_it_has_and_no_longer() {
+    fn a_job_is_spread_out_until_its_deadline() {
         let flat_out = WORK.within as f64 / f64::from(STRETCHES);
         for load in [0.3, 0.5, 0.9] {
             let taken_in = beside(WORK, load * flat_out).1;
             assert!(taken_in.abs_diff(WORK.within) < WORK.within / 100, "{taken_in} at {load}");
         }
-        assert_eq!(beside(WORK, 1.1 * flat_out).0, STRETCH * STRETCHES, "behind from the first");
+        assert_eq!(
+            beside(WORK, 1.1 * flat_out).0,
+            STRETCH * STRETCHES,
+            "a job that starts behind schedule never sleeps"
+        );
     }
 
     #[test]
-    fn work_that_was_thought_smaller_hurries_once_its_time_is_up() {
+    fn an_underestimated_job_stops_sleeping_at_its_deadline() {
         for bytes in [0, 1000] {
             let taken_in = beside(BackgroundJob { bytes, ..WORK }, 2000.0).1;
             assert!(taken_in < WORK.within + 2000 * u64::from(STRETCHES), "{taken_in}");
@@ -176,14 +185,14 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_hung_is_not_waited_for_again() {
+    fn the_sleep_after_a_disk_stall_is_capped() {
         let began = Instant::now();
         let rest = Throttle::begin(WORK, 0, began).rest(PIECE, 1, began + Duration::from_secs(60));
         assert_eq!(rest, limits::LEISURE_REST_MAX);
     }
 
     #[test]
-    fn there_is_no_leisure_on_a_disk_that_could_fill_nor_behind_the_work() {
+    fn throttling_is_off_on_a_nearly_full_disk_and_after_the_job_ends() {
         let enough = limits::LEISURE_ROOM * (WORK.bytes + WORK.within);
         assert!(WORK.run_throttled(enough, || THROTTLE.get().is_some()));
         assert!(WORK.run_throttled(enough - 1, || THROTTLE.get().is_none()));
@@ -192,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn giving_way_at_leisure_sleeps() {
+    fn give_way_sleeps_in_a_throttled_job() {
         let rested = BackgroundJob { bytes: 1, passes: 1, within: 1 << 60 }.run_throttled(u64::MAX, || {
             let worked = limits::LEISURE_REST_MAX;
             THROTTLE.set(

@@ -1,27 +1,27 @@
-//! A stream of chunks, each behind a head of so many bytes that says how long it is: the frames of a connection, the messages of
-//! a call. What passes comes in pieces that are cut anywhere.
+//! Incremental parser for length-prefixed streams, such as HTTP/2 frames or gRPC messages. Each chunk has a fixed-size
+//! header that gives its length, and the input may be split at any byte.
 
-/// Where the chunks of a stream begin and end.
+/// Tracks the chunk boundaries of a stream.
 #[derive(Debug)]
 pub struct Chunks<const HEAD_BYTES: usize> {
     head: [u8; HEAD_BYTES],
     have: usize,
-    /// Bytes until the next head.
+    /// Bytes until the next header.
     rest: usize,
 }
 
 impl<const HEAD_BYTES: usize> Chunks<HEAD_BYTES> {
-    /// A stream whose first head stands behind so many bytes.
+    /// Starts a stream whose first header comes after `rest` bytes.
     pub fn behind(rest: usize) -> Self {
         Self { head: [0; HEAD_BYTES], have: 0, rest }
     }
 
-    /// Whether what has passed ends with a whole chunk.
+    /// Whether the input so far ends on a chunk boundary.
     pub fn is_between(&self) -> bool {
         self.rest == 0 && self.have == 0
     }
 
-    /// Goes over these bytes, and calls with each head that ends in them, to be told how much follows it.
+    /// Consumes `bytes`. Calls `length` with each completed header, to get the length of the payload that follows it.
     pub fn pass(&mut self, mut bytes: &[u8], mut length: impl FnMut([u8; HEAD_BYTES]) -> usize) {
         while !bytes.is_empty() {
             if self.rest > 0 {

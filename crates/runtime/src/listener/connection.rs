@@ -1,5 +1,5 @@
-//! What one connection is doing: since when it sends a head, and since when nothing moves on it. An idle connection may
-//! stay for long; a head that has begun must come to its end soon.
+//! Connection timeouts and activity tracking. An idle connection may stay open for a long time, but once a request head
+//! (the request line and headers) has started, it must finish soon. That defeats Slowloris attacks.
 
 use std::{
     io,
@@ -27,46 +27,46 @@ use crate::{
     net::Authenticated,
 };
 
-/// What a connection of HTTP/2 begins with.
+/// The HTTP/2 client connection preface.
 const HTTP2_BEGINS: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// Shared by a connection's socket, its requests and whoever watches it.
+/// The activity of one connection, shared by its socket, its requests and the task that enforces its timeouts.
 pub(super) struct Activity {
     state: Mutex<State>,
     began: Instant,
-    /// Whether a good credential was shown on it.
+    /// Whether a request on this connection has presented a valid credential.
     pub(super) proven: Arc<Authenticated>,
 }
 
-/// How long what may last on a connection.
+/// The timeouts of a connection.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timeouts {
-    /// A head, from its first byte to its last.
+    /// The time from the first byte of a request head to its last.
     pub head: Duration,
-    /// Nothing.
+    /// The time without any traffic.
     pub idle: Duration,
-    /// All of it without a good credential, where one must be shown.
+    /// The lifetime of a connection that has not authenticated, if that is limited.
     pub unproven: Option<Duration>,
 }
 
 struct State {
-    /// When the first byte came of a head that is not whole yet. HTTP/1 alone: heads of HTTP/2 stand in frames.
+    /// When the first byte of an incomplete request head arrived. HTTP/1 only, because HTTP/2 sends headers in frames.
     head_since: Option<Instant>,
-    /// Requests that are being answered.
+    /// The number of requests in flight.
     answering: usize,
-    /// When a byte last went either way.
+    /// When a byte was last sent or received.
     moved: Instant,
     /// The first bytes, until there are enough to tell the protocol.
     beginning: Vec<u8>,
     is_http2: bool,
-    /// The frames that came, while nobody has shown a good credential.
+    /// Counts incoming HTTP/2 frames until the connection authenticates.
     counted: Option<Counted>,
-    /// Why the connection must end, in a word of the metrics.
+    /// The frame limit that was exceeded, as a metric label. The connection must then close.
     too_much: Option<&'static str>,
 }
 
 impl Activity {
-    /// Of a connection that begins now. Its frames are counted until a good credential is shown, where one must be.
+    /// Starts tracking a new connection. With `is_counted`, its frames are rate-limited until it authenticates.
     pub(super) fn new(is_counted: bool) -> Arc<Self> {
         let now = Instant::now();
         let state = State {
@@ -81,7 +81,7 @@ impl Activity {
         Arc::new(Self { state: Mutex::new(state), began: now, proven: Arc::default() })
     }
 
-    /// Takes note of bytes that came. False where the connection must end for them.
+    /// Records incoming bytes. Returns false if they exceed a frame limit, so that the connection must close.
     fn received(&self, bytes: &[u8]) -> bool {
         let mut state = self.state.lock();
         state.moved = Instant::now();
@@ -94,7 +94,7 @@ impl Activity {
                 state.counted = None;
             }
         }
-        // Some clients end a body with a line break too many: that is no head.
+        // Some clients send an extra line break after a body. That doesn't start a new request head.
         let is_of_head = state.answering == 0 && !state.is_http2 && bytes.iter().any(|byte| !b"\r\n".contains(byte));
         if is_of_head && state.head_since.is_none() {
             state.head_since = Some(state.moved);
@@ -109,7 +109,7 @@ impl Activity {
         self.state.lock().moved = Instant::now();
     }
 
-    /// A head is whole: the request is being answered until what this returns is dropped.
+    /// Records that a request head is complete. The request is in flight until the result is dropped.
     pub(super) fn answering(self: &Arc<Self>) -> Answering {
         let mut state = self.state.lock();
         state.head_since = None;
@@ -118,7 +118,7 @@ impl Activity {
         Answering(Arc::clone(self))
     }
 
-    /// Returns once something lasted too long, or too much came: what, in a word of the metrics.
+    /// Waits until one of the timeouts expires, and returns its metric label.
     pub(super) async fn timed_out(&self, timeouts: Timeouts) -> &'static str {
         loop {
             let now = Instant::now();
@@ -139,7 +139,7 @@ impl Activity {
             if until <= now {
                 return why;
             }
-            // A head that begins meanwhile must not wait for the end of the idle time.
+            // Wake at least once per head timeout, in case a request head starts during the sleep.
             sleep_until(until.min(now + timeouts.head)).await;
         }
     }
@@ -149,19 +149,19 @@ impl Activity {
         self.state.lock().head_since.is_some()
     }
 
-    /// Whether the client speaks HTTP/2, as far as it has said anything.
+    /// Whether the client has sent the HTTP/2 preface.
     pub(super) fn is_http2(&self) -> bool {
         self.state.lock().is_http2
     }
 
-    /// What came too often, if anything did.
+    /// The metric label of the frame limit that was exceeded, if any.
     pub(super) fn too_much(&self) -> Option<&'static str> {
         self.state.lock().too_much
     }
 }
 
 impl State {
-    /// Counts frames, until they need not be counted any more.
+    /// Counts frames until the connection has authenticated.
     fn count(&mut self, bytes: &[u8], is_proven: bool) {
         if is_proven {
             self.counted = None;
@@ -172,7 +172,7 @@ impl State {
     }
 }
 
-/// A request that is being answered.
+/// A guard that marks a request as in flight.
 pub(super) struct Answering(Arc<Activity>);
 
 impl Drop for Answering {
@@ -183,12 +183,12 @@ impl Drop for Answering {
     }
 }
 
-/// What a body has to say, if anything is left.
+/// The next frame of a body, or `None` at its end.
 type Piece = Option<Result<Frame<Bytes>, axum::Error>>;
 
-/// The body of an answer: the request is answered when it has gone out. Until then it counts as kept.
+/// A response body. Until it has been sent, its request stays in flight and is charged to the memory budget.
 pub(super) struct Answer {
-    /// What was ready at once.
+    /// The first frame, if it was ready immediately.
     first: Option<Piece>,
     body: Body,
     account: Arc<Account>,
@@ -199,7 +199,7 @@ pub(super) struct Answer {
 impl Answer {
     pub(super) fn new(mut body: Body, account: Arc<Account>, answering: Answering) -> Self {
         let share = account.keep(limits::REQUEST_KEPT_BYTES);
-        // It is in memory already, and a client that takes nothing has nobody look at it.
+        // Charge the first frame now. It is already in memory, and is never polled if the client doesn't read.
         let first = body.frame().now_or_never().map(|piece| counted(piece, &account));
         Self { first, body, account, _share: share, _answering: answering }
     }
@@ -244,14 +244,14 @@ impl hyper::body::Body for Answer {
     }
 }
 
-/// A connection's socket, watched.
+/// A socket that reports its traffic to the connection's [`Activity`].
 pub(super) struct Watched<S> {
     socket: S,
     activity: Arc<Activity>,
-    /// What was sent, as far as it matters where a frame of ours could stand: until a good credential is shown.
+    /// Tracks outgoing frame boundaries until the connection authenticates, so that a GOAWAY can be inserted safely.
     sent: Option<Frames>,
     has_written: bool,
-    /// Whether others have had their turn since the last write.
+    /// Whether this task has yielded since the last write.
     has_gathered: bool,
 }
 
@@ -267,8 +267,9 @@ impl<S> Watched<S> {
         }
     }
 
-    /// Lets the tasks that are ready run once before a write, where many requests share the connection. An entry of the log
-    /// answers them all at once, but the first of them wakes the connection, which would make a system call for each.
+    /// Coalesces writes on a connection with many requests in flight, by yielding once before a write. One log entry
+    /// completes many requests together, but the first of them wakes the connection, which would otherwise make a
+    /// system call for each response.
     fn poll_gathered(&mut self, context: &Context<'_>) -> Poll<()> {
         if std::mem::replace(&mut self.has_gathered, true)
             || self.activity.state.lock().answering < limits::ANSWERS_GATHERED_FROM
@@ -279,7 +280,7 @@ impl<S> Watched<S> {
         Poll::Pending
     }
 
-    /// Takes note of what went out: so many of these bytes.
+    /// Records that the first `written` bytes of `slices` were sent.
     fn note(&mut self, slices: &[io::IoSlice<'_>], written: &io::Result<usize>) {
         self.activity.sent();
         (self.has_written, self.has_gathered) = (true, false);
@@ -306,7 +307,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Watched<S> {
         ready!(Pin::new(&mut self.socket).poll_read(context, buffer))?;
         let bytes = &buffer.filled()[before..];
         if !bytes.is_empty() && !self.activity.received(bytes) {
-            // Said where it can be: a frame that is half sent would swallow it, and a full socket needs no courtesy.
+            // Send GOAWAY on a best-effort basis: not in the middle of another frame, and without waiting for a full
+            // socket.
             if self.sent.as_ref().is_some_and(Frames::is_between) {
                 let _ = Pin::new(&mut self.socket).poll_write(context, &CALM);
                 let _ = Pin::new(&mut self.socket).poll_flush(context);
@@ -336,8 +338,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
         Poll::Ready(written)
     }
 
-    /// `h2` asks before its first write what it should copy together: up to 1 KiB where this says no, else up to 256 bytes, and
-    /// each replay would be a write of its own.
+    /// `h2` calls this before its first write to choose how much to coalesce: 1 KiB if the answer is false, otherwise
+    /// 256 bytes. With the lower threshold, each replayed response would need a separate write.
     fn is_write_vectored(&self) -> bool {
         self.socket.is_write_vectored() && (self.has_written || !self.activity.is_http2())
     }

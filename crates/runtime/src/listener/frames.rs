@@ -1,5 +1,5 @@
-//! The frames of an HTTP/2 connection, as far as somebody without a credential could wear a node out with them. Bodies and
-//! heads are bounded by the library that reads them; how often a stream is reset, or settings and pings are sent, is not.
+//! HTTP/2 flood protection for unauthenticated connections. `h2` limits the size of bodies and headers, but not the
+//! rate of RST_STREAM, SETTINGS and PING frames, so this module counts those.
 
 use std::time::Duration;
 
@@ -8,39 +8,39 @@ use tokio::time::Instant;
 
 use super::chunks::Chunks;
 
-/// What a client sends first.
+/// The length of the client connection preface.
 const PREFACE_BYTES: usize = 24;
-/// Length, kind, flags and stream.
+/// The length of a frame header: length, type, flags and stream id.
 const HEAD_BYTES: usize = 9;
 
 const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 
-/// GOAWAY without a last stream, for ENHANCE_YOUR_CALM.
+/// A GOAWAY frame with last stream id 0 and the error code ENHANCE_YOUR_CALM.
 pub(super) const CALM: [u8; 17] = [0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xb];
 
-/// The frames of one direction.
+/// Tracks the frame boundaries in one direction of a connection.
 #[derive(Debug)]
 pub(super) struct Frames(Chunks<HEAD_BYTES>);
 
 impl Frames {
-    /// What a client sends.
+    /// For the client's frames, which follow the preface.
     pub(super) fn received() -> Self {
         Self(Chunks::behind(PREFACE_BYTES))
     }
 
-    /// What a server sends.
+    /// For the server's frames.
     pub(super) fn sent() -> Self {
         Self(Chunks::behind(0))
     }
 
-    /// Whether what has passed ends with a whole frame.
+    /// Whether the input so far ends on a frame boundary.
     pub(super) fn is_between(&self) -> bool {
         self.0.is_between()
     }
 
-    /// Goes over these bytes, and calls with the kind of each frame that begins in them.
+    /// Consumes `bytes`, and calls `begins` with the type of each frame whose header they complete.
     pub(super) fn pass(&mut self, bytes: &[u8], mut begins: impl FnMut(u8)) {
         self.0.pass(bytes, |[a, b, c, kind, ..]| {
             begins(kind);
@@ -49,7 +49,7 @@ impl Frames {
     }
 }
 
-/// What a client without a credential has sent lately.
+/// An unauthenticated client's frame counts in the current time window.
 #[derive(Debug)]
 pub(super) struct Counted {
     frames: Frames,
@@ -63,7 +63,7 @@ impl Counted {
         Self { frames: Frames::received(), since: now, resets: 0, settings_and_pings: 0 }
     }
 
-    /// Counts what stands in these bytes. Where it is too much: of what, in a word of the metrics.
+    /// Counts the frames in `bytes`. If a limit is exceeded, returns its metric label.
     pub(super) fn received(&mut self, bytes: &[u8], now: Instant) -> Option<&'static str> {
         if now.duration_since(self.since) > Duration::from_millis(limits::FRAMES_COUNTED_MS) {
             (self.since, self.resets, self.settings_and_pings) = (now, 0, 0);
@@ -89,14 +89,14 @@ mod tests {
     use super::*;
 
     fn frame(kind: u8, payload: usize) -> Vec<u8> {
-        let length = u32::try_from(payload).expect("short").to_be_bytes();
+        let length = u32::try_from(payload).expect("the payload length fits").to_be_bytes();
         let mut frame = vec![length[1], length[2], length[3], kind, 0, 0, 0, 0, 1];
         frame.resize(HEAD_BYTES + payload, kind);
         frame
     }
 
     #[test]
-    fn frames_are_found_however_they_are_cut() {
+    fn frames_are_found_however_the_input_is_split() {
         let whole = [vec![b'P'; PREFACE_BYTES], frame(4, 0), frame(3, 4), frame(0, 70_000), frame(6, 8)].concat();
         for piece in [1, 2, 7, 9, 10, 1000, whole.len()] {
             let (mut frames, mut kinds) = (Frames::received(), Vec::new());
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_in_a_span_are_too_many() {
+    fn frame_limits_apply_per_time_window() {
         let began = Instant::now();
         let span = Duration::from_millis(limits::FRAMES_COUNTED_MS);
         let mut counted = Counted::new(began);
@@ -118,7 +118,7 @@ mod tests {
         for _ in 0..limits::RESETS_MAX {
             assert_eq!(counted.received(&frame(RST_STREAM, 4), began), None);
         }
-        // What came long ago counts no more.
+        // The counts reset in the next window.
         let later = began + span + Duration::from_millis(1);
         for _ in 0..limits::RESETS_MAX {
             assert_eq!(counted.received(&frame(RST_STREAM, 4), later), None);

@@ -92,7 +92,7 @@ impl Guard {
 }
 
 impl Slot {
-    /// Counts that this node closes the connection.
+    /// Counts in the metrics that this node closed the connection for `reason`.
     pub(super) fn refused(&self, reason: &'static str) {
         self.metrics.iter().for_each(|metrics| metrics.refused_connection(reason));
     }
@@ -125,13 +125,13 @@ mod tests {
     }
 
     #[test]
-    fn places_are_bounded_by_address_and_given_back() {
+    fn slots_are_limited_per_address_and_released_on_drop() {
         let (mut guard, metrics) = guard(5, 2);
         let mut admit = |text: &str| guard.admit(address(text), None);
         let one = [admit("10.0.0.1"), admit("::ffff:10.0.0.1")];
         assert!(one.iter().all(Option::is_some));
         assert!(admit("10.0.0.1").is_none());
-        // Of IPv6 a network of 64 bits is one address.
+        // An IPv6 /64 counts as one address.
         let other = [admit("2001:db8:1:2::1"), admit("2001:db8:1:2:ffff::2")];
         assert!(admit("2001:db8:1:2::3").is_none());
         let third = admit("2001:db8:1:3::1");
@@ -147,20 +147,20 @@ mod tests {
     }
 
     #[test]
-    fn a_crowd_is_turned_away_at_a_pace_only_while_all_places_are_taken() {
+    fn rejections_are_paced_only_while_all_slots_are_taken() {
         let ((mut guard, _), now) = (guard(2, 1), Instant::now());
         let (apart, at_once) = (Duration::from_millis(limits::TURNED_AWAY_APART_MS), limits::TURNED_AWAY_AT_ONCE);
         let without_pause =
             |guard: &mut Guard, at| (0..2 * at_once).take_while(|_| guard.pause(at).is_zero()).count() as u32;
         let _first = guard.admit(address("10.0.0.1"), None);
-        assert_eq!(without_pause(&mut guard, now), 2 * at_once, "one address is at its bound");
+        assert_eq!(without_pause(&mut guard, now), 2 * at_once, "only the per-address limit is reached");
         let _second = guard.admit(address("10.0.0.2"), None);
         assert_eq!((without_pause(&mut guard, now), guard.pause(now + apart)), (at_once, apart));
         assert_eq!(without_pause(&mut guard, now + Duration::from_secs(3600)), at_once);
     }
 
     #[test]
-    fn the_oldest_without_a_credential_makes_room() {
+    fn the_oldest_unauthenticated_connection_is_evicted() {
         let (mut guard, _) = guard(4, 2);
         let is_taken = |place: &Slot| place.evicted().now_or_never().is_some();
         let enter = |guard: &mut Guard, text: &str| {
@@ -169,18 +169,18 @@ mod tests {
         };
         let [first, second, third, fourth] = ["10.0.0.1", "10.0.0.1", "10.0.0.2", "10.0.0.3"]
             .map(|text| enter(&mut guard, text).expect("there is room"));
-        // At the bound of an address the oldest of that address, at the other one the oldest of all: but none that has
-        // shown a credential.
+        // The per-address limit evicts that address's oldest connection, and the total limit evicts the oldest of all.
+        // Neither evicts an authenticated one.
         first.1.prove();
-        let fifth = enter(&mut guard, "10.0.0.1").expect("the second makes room");
+        let fifth = enter(&mut guard, "10.0.0.1").expect("the second is evicted");
         assert!(is_taken(&second.0) && !is_taken(&first.0) && !is_taken(&third.0));
-        let sixth = enter(&mut guard, "10.0.0.4").expect("the third makes room");
+        let sixth = enter(&mut guard, "10.0.0.4").expect("the third is evicted");
         assert!(is_taken(&third.0) && !is_taken(&fourth.0));
-        // Those that had to go free nothing more when they have gone.
+        // Dropping an evicted connection doesn't release its slot a second time.
         drop((second, third));
         assert_eq!(guard.budget.total(), 4);
         [&fourth, &fifth, &sixth].into_iter().for_each(|(_, proven)| proven.prove());
-        assert!(enter(&mut guard, "10.0.0.5").is_none(), "nobody has to go for somebody unknown");
+        assert!(enter(&mut guard, "10.0.0.5").is_none(), "authenticated connections are never evicted");
         drop(first);
         assert!(enter(&mut guard, "10.0.0.5").is_some());
         drop((fourth, fifth, sixth));

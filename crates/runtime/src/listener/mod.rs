@@ -1,4 +1,4 @@
-//! Accepting connections: bounded in number, also from one address, in head size and time; ended in order.
+//! The HTTP accept loop, with connection limits, header limits, timeouts and graceful shutdown.
 
 pub mod chunks;
 mod connection;
@@ -37,16 +37,16 @@ use crate::{
     net::{Accepted, Listener, Retires},
 };
 
-/// How large and how slow requests may be.
+/// Limits on request heads (the request line and headers), and on concurrent streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Heads {
-    /// From the first byte of a head to its last.
+    /// The time allowed from the first byte of a request head to its last.
     pub timeout: Duration,
-    /// Bytes of a head.
+    /// The maximum size of a request head.
     pub bytes_max: u32,
-    /// Fields of a head.
+    /// The maximum number of headers.
     pub fields_max: usize,
-    /// Streams of one connection of HTTP/2.
+    /// The maximum number of concurrent streams on an HTTP/2 connection.
     pub streams_max: u32,
 }
 
@@ -61,36 +61,37 @@ impl Default for Heads {
     }
 }
 
-/// How many connections a listener has, and how long they may do nothing.
+/// The limits and timeouts of a listener.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
-    /// Connections at once.
+    /// The maximum number of open connections.
     pub connections_max: usize,
-    /// Connections at once from one address; of IPv6, from one network of 64 bits.
+    /// The maximum number of open connections from one IPv4 address or IPv6 /64.
     pub per_address_max: usize,
-    /// Heads of requests, and how many there may be on one connection at once.
+    /// Limits on request heads and concurrent streams.
     pub heads: Heads,
     /// How long a connection may be open without a request.
     pub idle: Duration,
-    /// What becomes of one that has shown no good credential.
+    /// How to treat connections that have not authenticated.
     pub strangers: Strangers,
-    /// What all of them together may make the process keep, bytes: answers that nobody takes, requests that are not answered.
-    /// Beyond it those end that have taken nothing for the longest.
+    /// The memory budget of all connections, for unanswered requests and unread responses. When it is exceeded, the
+    /// connections that have been stalled longest are closed.
     pub kept_bytes_max: usize,
-    /// Whether a client that has ended its side is answered all the same. Otherwise that is how it is known to be gone.
+    /// Whether to respond to a client that has half-closed its connection. If false, a half-close counts as a
+    /// disconnect.
     pub answers_half_closed: bool,
-    /// How long what runs may go on once the listener is to stop.
+    /// How long requests in flight may continue after shutdown begins.
     pub drain: Duration,
 }
 
-/// Connections that have shown no good credential.
+/// The policy for connections that have not authenticated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Strangers {
-    /// Like any other: credentials are not asked for here.
+    /// No restrictions, because this port doesn't require credentials.
     Welcome,
-    /// Where there are too many connections, the oldest of these makes room; and none may reset and ping without end.
+    /// The oldest is evicted at a connection limit, and their RST_STREAM, SETTINGS and PING frames are rate-limited.
     MakeRoom,
-    /// The same, and each ends after this time.
+    /// Like `MakeRoom`, and each is also closed after this time.
     End(Duration),
 }
 
@@ -107,10 +108,12 @@ impl Strangers {
     }
 }
 
-/// Answers requests on this listener, within these bounds, until `stopping` is true; then lets what runs finish, for
-/// `drain` at most. Where there are metrics, its connections are counted in them. What is known of a connection stands
-/// among the extensions of its requests: [`CertificateIdentity`](crate::net::CertificateIdentity), [`Authenticated`](crate::net::Authenticated), [`Retires`], its
-/// [`Account`] and an `Arc<S>`, the caller's own state for each connection.
+/// Serves requests on `listener` until `stopping` becomes true, and then waits up to `bounds.drain` for requests in
+/// flight. Connections are counted in `metrics`, if given.
+///
+/// Each request's extensions describe its connection: [`CertificateIdentity`](crate::net::CertificateIdentity),
+/// [`Authenticated`](crate::net::Authenticated), [`Retires`], its [`Account`], and an `Arc<S>` with the caller's own
+/// per-connection state.
 pub async fn serve<S, A, F>(
     listener: Box<dyn Listener>,
     bounds: Bounds,
@@ -124,7 +127,7 @@ pub async fn serve<S, A, F>(
 {
     let mut guard = Guard::new(bounds.connections_max, bounds.per_address_max, metrics);
     let kept = MemoryBudget::new(bounds.kept_bytes_max);
-    // Owns every connection: whatever is left when this function returns ends with it.
+    // Owns the connection tasks, so any that remain are aborted when this function returns.
     let mut connections = JoinSet::new();
     let ends = stopping.clone();
     let mut stopped = pin!(stopped(&mut stopping));
@@ -136,7 +139,8 @@ pub async fn serve<S, A, F>(
             accepted = listener.accepted() => match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    // Out of descriptors, most likely: pass by the moment instead of ending the listener.
+                    // Most likely the process is out of file descriptors. Wait and retry instead of stopping the
+                    // listener.
                     tracing::warn!(%error, "could not accept a connection");
                     time::sleep(Duration::from_millis(limits::ACCEPT_PAUSE_MS)).await;
                     continue;
@@ -163,12 +167,12 @@ pub async fn serve<S, A, F>(
     }
 }
 
-/// An error says that whoever could stop us is gone: that is a stop too.
+/// Waits for shutdown. A dropped sender also counts as a shutdown.
 async fn stopped(stopping: &mut watch::Receiver<bool>) {
     let _ = stopping.wait_for(|stopping| *stopping).await;
 }
 
-/// Serves one connection until its client, its age, its idleness or the end of the listener ends it.
+/// Serves one connection until the client closes it, it hits a limit or timeout, or the listener shuts down.
 async fn connection<S, A, F>(
     server: auto::Builder<TokioExecutor>,
     accepted: Accepted,
@@ -205,7 +209,8 @@ async fn connection<S, A, F>(
             true => Either::Left(future::lazy(move |_| oversized::response(heads))),
             false => Either::Right(answer(request, from)),
         };
-        // No block of its own: that would hold the future twice, as what it was given and as what it awaits.
+        // `map` instead of an async block, which would store the future twice: once captured, and once while awaiting
+        // it.
         answered.map(move |mut response| {
             tell_of_retirement(&mut response, version, retires);
             Ok::<_, Infallible>(response.map(|body| Answer::new(body, account, answering)))
@@ -238,7 +243,8 @@ fn when_woken(future: impl Future) -> impl Future<Output = ()> + Unpin {
     StreamExt::into_future(FuturesUnordered::from_iter([future])).map(drop)
 }
 
-/// Returns when a connection of HTTP/2 is to be told that it takes no more. One of HTTP/1 is told with its next answer.
+/// Returns when an HTTP/2 connection reaches its maximum age and should get a GOAWAY. An HTTP/1 connection is told in
+/// its next response instead.
 async fn retirement(retires: Option<Retires>, activity: &Activity) {
     if let Some(Retires(at)) = retires {
         time::sleep_until(at.max(Instant::now())).await;
@@ -249,7 +255,7 @@ async fn retirement(retires: Option<Retires>, activity: &Activity) {
     std::future::pending().await
 }
 
-/// Tells a client of HTTP/1 that the connection takes no more, once it is old enough.
+/// Adds `Connection: close` to an HTTP/1 response once the connection has reached its maximum age.
 fn tell_of_retirement(response: &mut Response<Body>, version: Version, retires: Option<Retires>) {
     if version < Version::HTTP_2 && retires.is_some_and(|Retires(at)| at <= Instant::now()) {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
@@ -267,7 +273,7 @@ fn server(Bounds { heads, answers_half_closed, strangers, .. }: Bounds) -> auto:
         .http1()
         .half_close(answers_half_closed)
         .timer(TokioTimer::new())
-        // Watched by `connection`, which knows a head that is slow from a connection that is idle.
+        // `connection` enforces this timeout instead, because it can tell a slow request head from an idle connection.
         .header_read_timeout(None)
         .max_headers(heads.fields_max)
         .max_buf_size(heads.bytes_max as usize)

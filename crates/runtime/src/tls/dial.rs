@@ -1,4 +1,4 @@
-//! A client's side: whom it trusts, and what it shows.
+//! TLS client configuration: the trusted CAs, and an optional client certificate.
 
 use std::{
     fmt, io,
@@ -18,7 +18,7 @@ use super::{
 /// An encrypted connection to a server whose name was checked.
 pub type ClientStream<S> = tokio_rustls::client::TlsStream<S>;
 
-/// Whose certificates a client takes, and its own where it shows one.
+/// The CAs that a client trusts, and its own certificate if it has one.
 #[derive(Clone)]
 pub struct Trust {
     config: Arc<ClientConfig>,
@@ -35,11 +35,11 @@ impl fmt::Debug for Trust {
 }
 
 impl Trust {
-    /// Trusts the authorities of this PEM text, and no others; shows this certificate with its key (PEM both), where one is
-    /// given.
+    /// Trusts only the CAs in the PEM text `authorities`. `shown` is an optional client certificate and its key, both
+    /// PEM.
     ///
     /// # Errors
-    /// [`TlsError`] where one of them can't be used.
+    /// [`TlsError`] if a certificate or the key is unusable.
     pub fn new(authorities: &[u8], shown: Option<(&[u8], &[u8])>) -> Result<Self, TlsError> {
         let mut roots = RootCertStore::empty();
         for certificate in certificates("the CA bundle", authorities)? {
@@ -89,12 +89,12 @@ impl Trust {
         Ok(Self { config: build(false)?, with_tls12: build(true)?, allows_tls12: false, renewal: None })
     }
 
-    /// The same, but TLS 1.2 is accepted too. For servers other than Semel's nodes.
+    /// Returns a copy that also accepts TLS 1.2, for servers other than Semel's nodes.
     pub fn with_tls12(&self) -> Self {
         Self { config: Arc::clone(&self.with_tls12), allows_tls12: true, ..self.clone() }
     }
 
-    /// For libraries that do the handshake themselves.
+    /// The current rustls configuration, for libraries that do the handshake themselves.
     pub fn config(&self) -> Arc<ClientConfig> {
         let renewal = self.renewal.as_ref();
         let Some(latest) = renewal.and_then(|renewal| renewal.lock().unwrap_or_else(PoisonError::into_inner).latest())
@@ -106,7 +106,7 @@ impl Trust {
         Arc::new(config)
     }
 
-    /// The same, offering only these protocols (ALPN).
+    /// Returns a copy that offers only these ALPN protocols.
     pub fn speaking(&self, protocols: &[&[u8]]) -> Self {
         let offering = |config: &ClientConfig| {
             let mut config = config.clone();
@@ -116,10 +116,11 @@ impl Trust {
         Self { config: offering(&self.config), with_tls12: offering(&self.with_tls12), ..self.clone() }
     }
 
-    /// Makes this connection an encrypted one to `host`, a name or an address that the server's certificate must be for.
+    /// Performs the TLS handshake on `stream`. The server's certificate must be valid for `host`, a DNS name or IP
+    /// address.
     ///
     /// # Errors
-    /// When it isn't, or anything else keeps the handshake from its end.
+    /// If the certificate doesn't match, or the handshake fails for another reason.
     pub async fn connect<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         host: &str,

@@ -1,5 +1,5 @@
-//! The certificates of a listener: read at the start, and again while it runs. What can't be used leaves what was before in
-//! force.
+//! Loads a listener's certificates at start-up, and hot-reloads them. If a reload fails, the previous certificates stay
+//! in use.
 
 use std::{
     fmt, fs,
@@ -25,35 +25,35 @@ use tokio::sync::watch;
 use super::{TlsError, certificates, identity, peers::AnyName, private_key, provider, unfit, versions, without_bom};
 use crate::{clock::Clock, key_permissions, net::CertificateIdentity};
 
-/// Where the certificates of a listener are. PEM, the own certificate first.
+/// The paths of a listener's PEM files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// Its certificate and those up to an authority.
+    /// The certificate chain, leaf first.
     pub cert: PathBuf,
-    /// The key of it.
+    /// The leaf certificate's private key.
     pub key: PathBuf,
-    /// Who may present certificates; none: nobody is asked for one.
+    /// The CA bundle for verifying client certificates. Without it, none are requested.
     pub ca: Option<PathBuf>,
-    /// Certificates that are taken back.
+    /// The certificate revocation lists.
     pub crl: Option<PathBuf>,
     /// Whether a certificate must be presented.
     pub asked: Asked,
 }
 
-/// Whether a client is asked for a certificate, where there is an authority.
+/// Whether a client must present a certificate, if a CA bundle is configured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asked {
-    /// It may present one.
+    /// The client may present one.
     Optional,
-    /// It must.
+    /// The client must present one.
     Required,
 }
 
-/// What the files say, ready to use.
+/// The parsed contents of the files.
 struct Loaded {
     texts: Vec<Vec<u8>>,
     server: Arc<ServerConfig>,
-    /// For whoever also connects with this certificate.
+    /// The configuration for outgoing connections with the same certificate. Only a peer port has one.
     client: Option<Arc<ClientConfig>>,
     verifier: Option<Arc<dyn ClientCertVerifier>>,
     expiries: Vec<(&'static str, Time)>,
@@ -63,9 +63,9 @@ struct Loaded {
 /// The CA bundle of a peer port, by fingerprints. Two nodes can connect if each trusts an issuer of the other.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerCas {
-    /// All of the bundle.
+    /// Every CA in the bundle.
     pub trusted: Vec<String>,
-    /// Those of them that have issued the node's own certificate.
+    /// The CAs in the bundle that issued this node's certificate.
     pub issuers: Vec<String>,
 }
 
@@ -86,12 +86,12 @@ impl PeerCas {
     }
 }
 
-/// For which port certificates are.
+/// The kind of port that a set of certificates serves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Clients and operators: HTTP/1.1 or HTTP/2, a certificate only where it is asked for.
+    /// For clients and operators: HTTP/1.1 or HTTP/2, with client certificates only if configured.
     Listener,
-    /// Other nodes: HTTP/2, certificates of both ends.
+    /// For other nodes: HTTP/2 with mutual TLS.
     Peer {
         /// The cluster's name.
         cluster_name: String,
@@ -100,26 +100,26 @@ pub enum Role {
     },
 }
 
-/// The certificates of a listener, as they are now.
+/// A listener's current certificates.
 pub struct Certificates {
     files: TlsFiles,
     role: Role,
     is_for_proxy: bool,
     clock: Arc<dyn Clock>,
     current: ArcSwap<Loaded>,
-    /// Changes with every reading: connections that are open are judged again then.
+    /// Updated on every reload, which makes open connections check their peer's certificate again.
     readings: watch::Sender<Reading>,
     failures: AtomicU64,
 }
 
-/// How often the files were read, and how often that brought something new.
+/// How many reloads there have been, and how many of them changed something.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Reading {
     pub times: u64,
     pub changes: u64,
 }
 
-/// The reading by which somebody is judged, and those that come after it.
+/// The reload under which a connection's certificate was verified, and a subscription to later reloads.
 pub(super) struct Readings {
     pub judged: Reading,
     pub later: watch::Receiver<Reading>,
@@ -131,7 +131,7 @@ impl fmt::Debug for Certificates {
     }
 }
 
-/// The date as the node believes it.
+/// Adapts the node's wall clock to rustls.
 struct Wall(Arc<dyn Clock>);
 
 impl fmt::Debug for Wall {
@@ -151,7 +151,7 @@ fn unix(clock: &dyn Clock) -> UnixTime {
 }
 
 impl TlsFiles {
-    /// All of them, as they are now.
+    /// The paths of all configured files.
     fn paths(&self) -> impl Iterator<Item = &Path> {
         [Some(&self.cert), Some(&self.key), self.ca.as_ref(), self.crl.as_ref()]
             .into_iter()
@@ -168,7 +168,7 @@ impl TlsFiles {
         self.paths().map(of).collect()
     }
 
-    /// The same, without a thread that waits for the file system.
+    /// Like `read`, but asynchronous.
     async fn read_again(&self) -> Result<Vec<Vec<u8>>, TlsError> {
         let mut texts = Vec::new();
         for path in self.paths() {
@@ -184,10 +184,10 @@ impl TlsFiles {
         if is_exposed { Err(TlsError::Exposed { path: path.to_owned() }) } else { Ok(()) }
     }
 
-    /// Refuses an authority that certifies both clients and nodes.
+    /// Checks that no CA is trusted for both clients and nodes.
     ///
     /// # Errors
-    /// [`TlsError::SharedAuthority`], or what keeps the files from being read.
+    /// [`TlsError::SharedAuthority`], or the error from reading the files.
     pub fn check_apart(client: &TlsFiles, peer: &TlsFiles) -> Result<(), TlsError> {
         let (Some(of_clients), Some(of_peers)) = (&client.ca, &peer.ca) else { return Ok(()) };
         let read = |path: &PathBuf| {
@@ -206,7 +206,7 @@ impl Certificates {
     /// Reads the files.
     ///
     /// # Errors
-    /// [`TlsError`]: whoever starts a node must know at once.
+    /// [`TlsError`] if the files are unusable, so that start-up fails immediately.
     pub fn read(files: TlsFiles, role: Role, clock: Arc<dyn Clock>) -> Result<Arc<Self>, TlsError> {
         Self::open(files, role, false, clock)
     }
@@ -226,10 +226,10 @@ impl Certificates {
         Ok(Arc::new(Self { files, role, is_for_proxy, clock, current, readings, failures: AtomicU64::new(0) }))
     }
 
-    /// Reads the files again. True where something new is in force.
+    /// Reloads the files. Returns whether the certificates changed.
     ///
     /// # Errors
-    /// [`TlsError`]; what was before stays in force.
+    /// [`TlsError`] if the files are unusable. The previous certificates stay in use.
     pub async fn reload(&self) -> Result<bool, TlsError> {
         let changed = self.files.read_again().await.and_then(|texts| self.replace(texts));
         match &changed {
@@ -266,13 +266,13 @@ impl Certificates {
         self.current.load().peer_cas.clone()
     }
 
-    /// How often the files could not be used.
+    /// The number of failed reloads.
     pub fn reload_failures(&self) -> u64 {
         self.failures.load(Ordering::Relaxed)
     }
 
-    /// Whom a client's certificate names. The proxy must tell all its callers apart, so there a certificate without
-    /// alternative names is named by its subject.
+    /// The identity in a client's certificate. The proxy must tell all its callers apart, so on its port a certificate
+    /// without subject alternative names is identified by its subject.
     pub(super) fn shown(&self, chain: &[CertificateDer<'_>]) -> Result<CertificateIdentity, TlsError> {
         let mut shown = identity::shown(chain)?;
         if self.is_for_proxy && shown.names.is_empty() && shown.uris.is_empty() {
@@ -293,15 +293,16 @@ impl Certificates {
         self.current.load().client.clone()
     }
 
-    /// To be asked for before [`server`](Self::server) or [`client`](Self::client): a reading in between then counts as later.
+    /// Call this before [`server`](Self::server) or [`client`](Self::client), so that a reload between the two calls
+    /// still triggers a new check.
     pub(super) fn readings(&self) -> Readings {
         let mut later = self.readings.subscribe();
         let judged = *later.borrow_and_update();
         Readings { judged, later }
     }
 
-    /// Whether a certificate that was good when it was shown still is. What has not changed since then needs no look at its
-    /// signatures.
+    /// Whether a certificate that was valid at the handshake is still valid. Its signatures are verified again only if
+    /// the files have changed.
     pub(super) fn holds(&self, chain: &[CertificateDer<'_>], shown: &CertificateIdentity, files_changed: bool) -> bool {
         if shown.not_after < self.clock.wall() {
             return false;
@@ -399,7 +400,7 @@ fn verifier(
         let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(without_bom(text)).collect();
         let lists = lists.ok().filter(|lists| !lists.is_empty());
         let lists = lists.ok_or(TlsError::Pem { what: name, wanted: "list of revoked certificates" })?;
-        // What a list names is refused; an authority without a list has taken nothing back.
+        // Reject the certificates that a list names. A CA without a list is taken to have revoked nothing.
         builder = builder.with_crls(lists).only_check_end_entity_revocation().allow_unknown_revocation_status();
     }
     if files.asked == Asked::Optional {

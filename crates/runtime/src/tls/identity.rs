@@ -1,4 +1,4 @@
-//! Whom a certificate names.
+//! Extracts identities and fingerprints from X.509 certificates.
 
 use rustls::pki_types::CertificateDer;
 use semel_core::id::{NodeId, Time, hex, parse_decimal};
@@ -20,7 +20,7 @@ pub(super) fn fingerprint(certificate: &CertificateDer<'_>) -> String {
     hex(&Sha256::digest(certificate))
 }
 
-/// What the first certificate of a chain says.
+/// The subject alternative names and expiry of a chain's leaf certificate.
 pub(super) fn shown(chain: &[CertificateDer<'_>]) -> Result<CertificateIdentity, TlsError> {
     let unreadable = |reason: &str| unfit("the certificate", reason);
     let leaf = chain.first().ok_or_else(|| unreadable("there is none"))?;
@@ -52,7 +52,7 @@ pub(super) fn node_uri(cluster_name: &str, node: NodeId) -> String {
     format!("semel://{cluster_name}/node/{node}")
 }
 
-/// The node of this cluster that a certificate names: by exactly one URI, and one of this very form.
+/// The node of this cluster that a certificate names. It must have exactly one URI, in the form of [`node_uri`].
 pub(super) fn node_of(shown: &CertificateIdentity, cluster_name: &str) -> Option<NodeId> {
     let [uri] = &shown.uris[..] else { return None };
     let id = uri.strip_prefix("semel://")?.strip_prefix(cluster_name)?.strip_prefix("/node/")?;

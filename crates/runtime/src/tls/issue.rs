@@ -1,5 +1,4 @@
-//! Certificates of a set of one's own: authorities, and what they certify. For development, tests, and clusters without an
-//! authority of their own.
+//! A minimal certificate authority (CA), for development, tests and clusters that have no PKI.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -13,9 +12,9 @@ use x509_parser::parse_x509_certificate;
 
 use super::{TlsError, certificates, unfit};
 
-/// How long an authority lasts.
+/// The validity period of a CA certificate.
 const AUTHORITY: Duration = Duration::from_secs(3653 * 24 * 3600);
-/// How long before now a certificate begins: clocks differ.
+/// How far a certificate is backdated, to allow for clock skew.
 const BEFORE: Duration = Duration::from_secs(3600);
 
 /// A certificate and its key, PEM.
@@ -27,25 +26,25 @@ pub struct Issued {
     pub key: String,
 }
 
-// A key is shown nowhere.
+// Keeps the private key out of logs.
 impl std::fmt::Debug for Issued {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Issued(secret)")
     }
 }
 
-/// What a certificate is for.
+/// The subject of a certificate.
 #[derive(Clone, Debug, Default)]
 pub struct Subject {
-    /// A name for people.
+    /// The common name.
     pub name: String,
-    /// The URI that it names, if any.
+    /// The URI subject alternative name, if any.
     pub uri: Option<String>,
-    /// Names and addresses of the host.
+    /// The host's DNS names and IP addresses.
     pub hosts: Vec<String>,
 }
 
-/// Whoever certifies.
+/// A CA that can sign certificates.
 pub struct Authority(Issuer<'static, KeyPair>);
 
 fn failed(error: impl std::fmt::Display) -> TlsError {
@@ -66,10 +65,10 @@ fn params(name: &str, now: Time, lasts: Duration) -> Result<CertificateParams, T
 }
 
 impl Authority {
-    /// A new authority: it, and its certificate and key to keep.
+    /// Generates a CA. Also returns its certificate and key, for the caller to store.
     ///
     /// # Errors
-    /// [`TlsError`] where it can't be made.
+    /// [`TlsError`] if generating the key or certificate fails.
     pub fn draw(name: &str, now: Time) -> Result<(Self, Issued), TlsError> {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
         let mut params = params(name, now, AUTHORITY)?;
@@ -80,10 +79,10 @@ impl Authority {
         Ok((Self(Issuer::new(params, key)), issued))
     }
 
-    /// The authority that was kept so. Of a bundle, it is the first certificate.
+    /// Loads a stored CA. If `kept.cert` is a bundle, the CA must be its first certificate.
     ///
     /// # Errors
-    /// [`TlsError`] where it can't be read.
+    /// [`TlsError`] if the certificate or key is invalid, or they don't match.
     pub fn of(kept: &Issued) -> Result<Self, TlsError> {
         let unreadable = |error| unfit("the authority", error);
         let key = KeyPair::from_pem(&kept.key).map_err(unreadable)?;
@@ -95,10 +94,10 @@ impl Authority {
         Ok(Self(Issuer::from_ca_cert_pem(&kept.cert, key).map_err(unreadable)?))
     }
 
-    /// Certifies a subject, for so long from now on.
+    /// Issues a certificate for `subject` that expires `lasts` after `now`.
     ///
     /// # Errors
-    /// [`TlsError`] where a name is none, or the certificate can't be made.
+    /// [`TlsError`] if a name is invalid, or signing fails.
     pub fn certify(&self, subject: &Subject, now: Time, lasts: Duration) -> Result<Issued, TlsError> {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
         let mut params = params(&subject.name, now, lasts)?;

@@ -1,5 +1,5 @@
-//! A listener whose connections are encrypted. Handshakes go on beside each other, bounded in number and time; a server gets
-//! to see a connection only when its handshake is done.
+//! TLS listener. Handshakes run concurrently, limited in number and duration, and the server sees a connection only
+//! after its handshake has succeeded.
 
 use std::{
     collections::VecDeque,
@@ -32,16 +32,17 @@ use crate::{
     net::{Accepted, CertificateIdentity, CertifiedNode, Listener, Retires, Stream},
 };
 
-/// What a listener bears.
+/// The limits of a TLS listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
     /// How long a handshake may take.
     pub handshake: Duration,
-    /// Handshakes at once. At the bound the oldest is cut: honest ones take a moment.
+    /// The maximum number of concurrent handshakes. At the limit the oldest is aborted, since legitimate ones are
+    /// quick.
     pub handshakes_max: usize,
-    /// How old a connection may get, about: from then on it takes nothing new.
+    /// The maximum connection age, before jitter. An older connection takes no new requests.
     pub age_max: Duration,
-    /// How long after that it is cut.
+    /// How long after its maximum age a connection is closed.
     pub grace: Duration,
 }
 
@@ -58,12 +59,12 @@ pub struct TlsListener {
 #[derive(Default)]
 struct Handshakes {
     running: JoinSet<Result<Accepted, &'static str>>,
-    /// The oldest first; ended ones leave when they come to the front.
+    /// Handshakes, oldest first. Finished ones are removed when they reach the front.
     oldest: VecDeque<AbortHandle>,
 }
 
 impl TlsListener {
-    /// Over this listener, with these certificates. Where there are metrics, what comes to nothing is counted in them.
+    /// Wraps `inner` in TLS. Failed handshakes are counted in `metrics`, if given.
     pub fn new(
         inner: Box<dyn Listener>,
         certificates: Arc<Certificates>,
@@ -73,7 +74,7 @@ impl TlsListener {
         Self { inner, certificates, bounds, metrics, failures: None, handshakes: Mutex::default() }
     }
 
-    /// Also counts the handshakes that TLS itself ends, as over an untrusted certificate.
+    /// Also reports TLS protocol errors, such as an untrusted certificate, to `failures`.
     pub fn with_failures(self, failures: Option<Arc<Failures>>) -> Self {
         Self { failures, ..self }
     }
@@ -85,7 +86,8 @@ impl TlsListener {
     }
 
     async fn next(&self) -> io::Result<Accepted> {
-        // Held over the whole wait: there is one who accepts. What has begun goes on when its wait is broken off.
+        // Holding the lock while waiting is fine, because only one task accepts. Handshakes continue if this future is
+        // cancelled.
         let mut handshakes = self.handshakes.lock().await;
         loop {
             tokio::select! {
@@ -93,7 +95,7 @@ impl TlsListener {
                 Some(done) = handshakes.running.join_next(), if !handshakes.running.is_empty() => match done {
                     Ok(Ok(accepted)) => return Ok(accepted),
                     Ok(Err(why)) => self.refused(why),
-                    // It was cut, and is counted already.
+                    // The handshake was aborted, and has already been counted.
                     Err(_) => {}
                 },
                 accepted = self.inner.accept() => {
@@ -135,7 +137,7 @@ impl Listener for TlsListener {
     }
 }
 
-/// One handshake, and what is known after it; else why it came to nothing, in a word of the metrics.
+/// Performs one handshake. On failure, returns the reason as a metric label.
 async fn handshake(
     certificates: Arc<Certificates>,
     bounds: Bounds,
@@ -143,12 +145,12 @@ async fn handshake(
     stream: Stream,
     from: SocketAddr,
 ) -> Result<Accepted, &'static str> {
-    // Read before: whom the files of now let in is judged again by those that come while the handshake goes on.
+    // Subscribe first, so that a reload during the handshake makes the connection check the certificate again.
     let readings = certificates.readings();
     let accepting = TlsAcceptor::from(certificates.server()).accept(stream);
     let stream = timeout(bounds.handshake, accepting).await.map_err(|_| "handshake_timeout")?;
     let stream = stream.map_err(|error| {
-        tracing::debug!(%from, %error, "a handshake came to nothing");
+        tracing::debug!(%from, %error, "a TLS handshake failed");
         // A load balancer's TCP check ends with another kind of error.
         if let Some(failures) = failures.filter(|_| error.kind() == io::ErrorKind::InvalidData) {
             failures.failed(Cause::Tls, Some(&format_args!("the TLS handshake with {from} failed: {error}")));
@@ -181,7 +183,7 @@ async fn handshake(
     Ok(Accepted { stream, from, shown, node, retires: Some(Retires(retires)) })
 }
 
-/// This long, 10 % more or less: what was connected at once does not come back at once.
+/// Adds ±10 % of jitter, so that clients that connected together don't all reconnect together.
 fn about(long: Duration) -> Duration {
     let share = f64::from(u16::from_le_bytes(entropy::bytes())) / f64::from(u16::MAX);
     long.mul_f64(0.9 + 0.2 * share)
@@ -191,7 +193,8 @@ fn about(long: Duration) -> Duration {
 pub(super) struct Cut(BoxFuture<'static, ()>);
 
 impl Cut {
-    /// At this moment, if one is named, and when the certificate that was shown is good no more.
+    /// Resolves at `until`, if given, or when a reload finds that the peer's certificate is expired, revoked or
+    /// untrusted.
     pub(crate) fn new(
         certificates: Arc<Certificates>,
         Readings { mut judged, mut later }: Readings,
@@ -226,7 +229,7 @@ impl Cut {
     }
 }
 
-/// A connection that fails once it must end.
+/// A stream whose reads and writes fail once its [`Cut`] has resolved.
 pub(super) struct Guarded<S> {
     stream: S,
     cut: Cut,
@@ -256,7 +259,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Guarded<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        // Whoever serves a connection reads from it all the time: here it learns of its end.
+        // A served connection always has a read pending, so polling here is enough to notice the cut.
         self.judge(context)?;
         Pin::new(&mut self.stream).poll_read(context, buffer)
     }

@@ -1,9 +1,11 @@
-//! TLS 1.3, on every port of a node and in every client; no early data, no resumption. The proxy also speaks TLS 1.2.
+//! TLS 1.3 for every port and client, without early data or session resumption. The proxy also speaks TLS 1.2.
 //!
-//! `dial` a client's side: whom it trusts and what it shows · `files` a listener's certificates, read again while it runs ·
-//! `identity` whom a certificate names · `listener`, `peers` what stands under the servers instead of plain TCP: who uses
-//! [`Listener`](crate::net::Listener) and [`Net`](crate::net::Net) notices no difference · `issue` certificates of a set of
-//! one's own (`semel certs`).
+//! - `dial`: client configuration.
+//! - `files`: a listener's certificates, with hot reload.
+//! - `identity`: the names in a certificate.
+//! - `listener` and `peers`: TLS implementations of [`Listener`](crate::net::Listener) and [`Net`](crate::net::Net),
+//!   which replace plain TCP transparently.
+//! - `issue`: a minimal CA, for `semel certs`.
 
 mod dial;
 #[cfg(feature = "server")]
@@ -41,7 +43,7 @@ use rustls::{
     },
 };
 
-/// Why there is no TLS.
+/// An error in setting up TLS.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file can't be read.
@@ -49,16 +51,16 @@ pub enum TlsError {
     Read {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The I/O error.
         source: io::Error,
     },
-    /// A key that others on this machine can read.
+    /// Other users on this machine can read the private key.
     #[error("{}: the key can be read by group or others; use mode 0600, or 0440 to share it with its group", path.display())]
     Exposed {
         /// The file.
         path: PathBuf,
     },
-    /// No PEM, or nothing of what was looked for in it.
+    /// The input is not PEM, or lacks the expected item.
     #[error("{what} contains no {wanted} in PEM format")]
     Pem {
         /// Which file or argument.
@@ -66,7 +68,7 @@ pub enum TlsError {
         /// What was looked for.
         wanted: &'static str,
     },
-    /// Certificate, key and authorities don't work together.
+    /// A certificate, key or CA is invalid, or doesn't match the others.
     #[error("{what}: {reason}")]
     Unfit {
         /// Which file or argument.
@@ -74,12 +76,12 @@ pub enum TlsError {
         /// Why.
         reason: String,
     },
-    /// One authority for clients and peers: whoever it certifies as a client could then be a node.
+    /// One CA is trusted for both clients and peers, so a certificate issued to a client could pass as a node's.
     #[error("{} and {} have a certificate in common: use separate CAs for clients and peers", client.display(), peer.display())]
     SharedAuthority {
-        /// That of clients.
+        /// The CA bundle for clients.
         client: PathBuf,
-        /// That of peers.
+        /// The CA bundle for peers.
         peer: PathBuf,
     },
 }
@@ -111,7 +113,7 @@ fn certificates(what: &str, text: &[u8]) -> Result<Vec<CertificateDer<'static>>,
 fn private_key(what: &str, text: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
     PrivateKeyDer::from_pem_slice(without_bom(text)).map_err(|error| match error {
         pem::Error::NoItemsFound => TlsError::Pem { what: what.to_owned(), wanted: "private key" },
-        // What the parser says could quote the key.
+        // The parser's message could quote the key.
         _ => TlsError::Unfit { what: what.to_owned(), reason: "the private key can't be read".to_owned() },
     })
 }

@@ -1,4 +1,4 @@
-//! The way to other nodes: encrypted, each end sure of the other.
+//! Mutual TLS for connections to other nodes.
 
 use std::{fmt, io, net::SocketAddr, sync::Arc};
 
@@ -19,7 +19,7 @@ use super::{
 };
 use crate::net::{Listener, Net, Stream};
 
-/// Judges a server's certificate as a client's would be, whatever host it is for: whom it names is looked at afterwards.
+/// Verifies a server's chain like a client's, without checking the host name. [`TlsNet`] then checks the node's URI.
 pub(super) struct AnyName(Arc<dyn ClientCertVerifier>);
 
 impl AnyName {
@@ -73,14 +73,14 @@ impl ServerCertVerifier for AnyName {
     }
 }
 
-/// A network whose connections are encrypted and lead to the node that was meant.
+/// A [`Net`] that uses mutual TLS, and verifies that it has reached the intended node.
 pub struct TlsNet {
     inner: Arc<dyn Net>,
     certificates: Arc<Certificates>,
 }
 
 impl TlsNet {
-    /// Over this network, with these certificates of a node.
+    /// Wraps `inner` in TLS, with this node's peer certificates.
     pub fn new(inner: Arc<dyn Net>, certificates: Arc<Certificates>) -> Self {
         Self { inner, certificates }
     }
@@ -93,7 +93,7 @@ impl TlsNet {
         let client =
             self.certificates.client().ok_or_else(|| io::Error::other("no CA is configured for the peer port"))?;
         let stream = self.inner.connect(address).await?;
-        // Looked at by nobody: the name that counts is in the certificate, and is a node's.
+        // rustls requires a server name, but `AnyName` ignores it. The node's URI is checked below.
         let any = ServerName::from(std::net::Ipv4Addr::LOCALHOST);
         let stream = TlsConnector::from(client).connect(any, stream).await?;
         let chain: Vec<CertificateDer<'static>> = {
@@ -121,7 +121,7 @@ impl Net for TlsNet {
         Box::pin(self.encrypted(Some(node), address))
     }
 
-    /// Not over this one: a port is listened on first, and encrypted by [`TlsListener`](super::TlsListener).
+    /// Unsupported. Bind a plain listener, and wrap it in a [`TlsListener`](super::TlsListener).
     fn listen(&self, _: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>> {
         Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
     }

@@ -1,4 +1,4 @@
-//! A client's CA bundle and certificate, read again when their files change.
+//! Hot reload of a client's CA bundle and certificate when their files change.
 
 use std::{
     fmt, fs, io,

@@ -36,7 +36,7 @@ const BOUNDS: Bounds = Bounds {
     grace: Duration::from_secs(30),
 };
 
-/// A directory with two authorities, and a clock that the certificates are judged by.
+/// A directory with two CAs, and the clock against which certificates are verified.
 struct Set {
     dir: tempfile::TempDir,
     clients: Authority,
@@ -102,7 +102,7 @@ fn node_of(authority: &Authority, cluster: &str, id: u64, now: Time) -> Issued {
     authority.certify(&subject, now, DAY).unwrap()
 }
 
-/// Listens, and hands over what it accepted.
+/// Starts a TLS listener on a free port.
 async fn listen(certificates: &Arc<Certificates>, bounds: Bounds) -> (Arc<TlsListener>, SocketAddr, Arc<Metrics>) {
     let inner = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (address, metrics) = (inner.local_addr().unwrap(), Arc::new(Metrics::default()));
@@ -110,7 +110,7 @@ async fn listen(certificates: &Arc<Certificates>, bounds: Bounds) -> (Arc<TlsLis
     (Arc::new(listener), address, metrics)
 }
 
-/// What the next connection is; it answers one byte.
+/// Accepts the next connection, and sends it one byte.
 fn accept(listener: &Arc<TlsListener>) -> tokio::task::JoinHandle<Accepted> {
     let listener = Arc::clone(listener);
     tokio::spawn(async move {
@@ -122,7 +122,7 @@ fn accept(listener: &Arc<TlsListener>) -> tokio::task::JoinHandle<Accepted> {
 }
 
 async fn greeted(stream: &mut (impl tokio::io::AsyncRead + Unpin)) -> std::io::Result<u8> {
-    timeout(WAIT, stream.read_u8()).await.expect("an answer or an end")
+    timeout(WAIT, stream.read_u8()).await.expect("the stream yields a byte or closes in time")
 }
 
 async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
@@ -134,8 +134,8 @@ async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
 }
 
 #[tokio::test]
-async fn a_client_meets_a_listener_whose_name_and_authority_fit() {
-    // Clients judge by the machine's own date.
+async fn a_client_connects_only_if_the_host_name_and_ca_match() {
+    // Clients verify certificates against the system clock.
     let set = Set::at(crate::clock::SystemClock::default().wall());
     let ca = fs::read(set.path("clients-ca.pem")).unwrap();
     let issued = set.server(&["localhost", "127.0.0.1"]);
@@ -152,7 +152,7 @@ async fn a_client_meets_a_listener_whose_name_and_authority_fit() {
         let accepted = accepted.await.unwrap();
         assert!(accepted.shown.is_none() && accepted.node.is_none() && accepted.retires.is_some());
     }
-    // With a certificate of the same authority, which is asked for.
+    // The client presents an optional certificate from the same CA.
     let uri = "semel://semel/client/billing";
     let subject = Subject { name: "billing".into(), uri: Some(uri.into()), hosts: Vec::new() };
     let own = set.clients.certify(&subject, set.now(), DAY).unwrap();
@@ -163,7 +163,7 @@ async fn a_client_meets_a_listener_whose_name_and_authority_fit() {
     assert_eq!(accepted.await.unwrap().shown.unwrap().uris, [uri]);
 
     let going_on = accept(&listener);
-    // Another name, another authority: the client goes away. A client of another authority is sent away.
+    // The client rejects a wrong host name or CA, and the server rejects a client certificate from another CA.
     assert!(trust.connect("other.example", TcpStream::connect(address).await.unwrap()).await.is_err());
     let others = fs::read(set.path("peers-ca.pem")).unwrap();
     let others = Trust::new(&others, None).unwrap();
@@ -181,13 +181,13 @@ async fn a_client_meets_a_listener_whose_name_and_authority_fit() {
 }
 
 #[tokio::test]
-async fn nothing_older_than_tls_1_3_is_spoken() {
+async fn versions_before_tls_1_3_are_rejected() {
     let set = Set::new();
     let files = set.files("server", &set.server(&["localhost"]), None, Asked::Optional);
     let certificates = Certificates::read(files, Role::Listener, set.clock.clone()).unwrap();
     let (listener, address, _) = listen(&certificates, BOUNDS).await;
     let accepted = accept(&listener);
-    // A hello of TLS 1.2: ECDHE suites, named groups, signature algorithms, and no list of versions.
+    // A TLS 1.2 ClientHello: ECDHE suites, named groups, signature algorithms, and no supported_versions extension.
     let mut hello = vec![3, 3];
     hello.extend([7; 32]);
     hello.push(0);
@@ -206,7 +206,7 @@ async fn nothing_older_than_tls_1_3_is_spoken() {
     let mut told = Vec::new();
     timeout(WAIT, stream.read_to_end(&mut told)).await.unwrap().unwrap();
     assert_eq!((told[0], told.last()), (21, Some(&70)), "an alert, protocol_version: {told:?}");
-    // Plain text is no handshake either.
+    // Plain HTTP is rejected too.
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(b"GET / HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();
     told.clear();
@@ -217,7 +217,7 @@ async fn nothing_older_than_tls_1_3_is_spoken() {
 }
 
 #[tokio::test]
-async fn nodes_know_each_other_by_their_certificates() {
+async fn nodes_authenticate_each_other_by_certificate() {
     let set = Set::new();
     let (one, two) = (set.peer(1, &set.node(1)), set.peer(2, &set.node(2)));
     let (listener, address, metrics) = listen(&one, BOUNDS).await;
@@ -227,22 +227,22 @@ async fn nodes_know_each_other_by_their_certificates() {
     let mut stream = net.connect_to(1, &address).await.unwrap();
     assert_eq!(greeted(&mut stream).await.unwrap(), b'!');
     assert_eq!(accepted.await.unwrap().node, Some(CertifiedNode(2)));
-    // Another node answers there than was meant.
+    // The address belongs to a different node than the intended one.
     let accepted = accept(&listener);
     let refused = net.connect_to(3, &address).await.err().unwrap();
     assert!(refused.to_string().contains("no certificate of node 3"), "{refused}");
-    // It was let in, and has gone already.
+    // The server accepted that connection, and the client has closed it.
     let _ = accepted.await;
-    // A certificate of the authority that names no node of this cluster, of another authority, or that has ended.
+    // Rejected certificates: one for another cluster, one from another CA, and an expired one.
     let stranger = |issued: Issued, ca: &str| {
         let files = set.files("stranger", &issued, Some(ca), Asked::Required);
         Certificates::read(files, Role::Peer { cluster_name: "other".into(), node: 2 }, set.clock.clone()).unwrap()
     };
     let going_on = accept(&listener);
     let named = stranger(node_of(&set.peers, "other", 2, NOW), "peers-ca.pem");
-    // It judges by its own name of the cluster, and so takes nothing from node 1 either.
+    // This node expects its own cluster name, so it also rejects node 1.
     assert!(TlsNet::new(Arc::new(TcpNet::default()), named).connect_to(1, &address).await.is_err());
-    until("a node of another cluster is told apart", || metrics.encode().contains("reason=\"not_a_node\"} 1")).await;
+    until("a node of another cluster is rejected", || metrics.encode().contains("reason=\"not_a_node\"} 1")).await;
     let (other, kept) = Authority::draw("other", NOW).unwrap();
     put(&set.path("other-ca.pem"), &(kept.cert.clone() + &fs::read_to_string(set.path("peers-ca.pem")).unwrap()));
     let files = set.files("impostor", &node_of(&other, "semel", 2, NOW), Some("other-ca.pem"), Asked::Required);
@@ -252,19 +252,19 @@ async fn nodes_know_each_other_by_their_certificates() {
         let mut stream = TlsNet::new(Arc::new(TcpNet::default()), certificates).connect_to(1, &address).await?;
         greeted(&mut stream).await
     };
-    assert!(tried(impostor).await.is_err(), "an authority that node 1 does not know");
+    assert!(tried(impostor).await.is_err(), "node 1 rejects an unknown CA");
     let old = node_of(&set.peers, "semel", 2, Time(NOW.0 - 3 * 24 * 3600 * 1000));
-    assert!(tried(set.peer(2, &old)).await.is_err(), "a certificate that has ended");
-    assert!(!going_on.is_finished(), "a stranger reached the listener");
+    assert!(tried(set.peer(2, &old)).await.is_err(), "node 1 rejects an expired certificate");
+    assert!(!going_on.is_finished(), "a rejected peer reached the listener");
     going_on.abort();
-    // What can't be a node's certificate doesn't let the node start.
+    // A node doesn't start with another node's certificate.
     let files = set.files("wrong", &set.node(7), Some("peers-ca.pem"), Asked::Required);
     let refused = Certificates::read(files, role(), set.clock.clone()).unwrap_err().to_string();
     assert!(refused.contains("semel://semel/node/2"), "{refused}");
 }
 
 #[tokio::test]
-async fn new_files_are_used_and_old_connections_judged_again() {
+async fn a_reload_applies_new_files_and_rechecks_open_connections() {
     let set = Set::new();
     let (one, two) = (set.peer(1, &set.node(1)), set.peer(2, &set.node(2)));
     let (listener, address, _) = listen(&one, BOUNDS).await;
@@ -278,13 +278,13 @@ async fn new_files_are_used_and_old_connections_judged_again() {
     };
     let (mut here, mut there) = connect().await;
     assert!(!one.reload().await.unwrap(), "nothing has changed");
-    // A new certificate of the same authority: what is open stays.
+    // After a renewal by the same CA, open connections stay open.
     set.files("node-1", &set.node(1), None, Asked::Required);
     assert!(one.reload().await.unwrap());
     here.write_u8(1).await.unwrap();
     here.flush().await.unwrap();
     assert_eq!(greeted(&mut there.stream).await.unwrap(), 1);
-    // Files that don't fit each other leave what was before in force.
+    // With a mismatched certificate and key, the previous ones stay in use.
     let kept = fs::read(set.path("node-1.pem")).unwrap();
     put(&set.path("node-1.pem"), &set.node(1).cert);
     assert!(one.reload().await.is_err());
@@ -294,7 +294,7 @@ async fn new_files_are_used_and_old_connections_judged_again() {
     fs::write(set.path("node-1.pem"), kept).unwrap();
     fs::set_permissions(set.path("node-1-key.pem"), fs::Permissions::from_mode(0o600)).unwrap();
     let (mut here, mut there) = connect().await;
-    // An authority that is known no more takes its certificates with it.
+    // Removing a CA closes the connections that use its certificates.
     let (_, other) = Authority::draw("other", NOW).unwrap();
     let before = fs::read_to_string(set.path("peers-ca.pem")).unwrap();
     put(&set.path("peers-ca.pem"), &other.cert);
@@ -304,21 +304,21 @@ async fn new_files_are_used_and_old_connections_judged_again() {
     assert!(greeted(&mut here).await.is_err());
     put(&set.path("peers-ca.pem"), &before);
     assert!(one.reload().await.unwrap());
-    // One that ends meanwhile is cut at the next look, though no file has changed: at both ends.
+    // An expired certificate closes the connection at both ends on the next reload, even if no file has changed.
     let (mut here, mut there) = connect().await;
     set.clock.advance(2 * DAY);
     assert!(!one.reload().await.unwrap() && !two.reload().await.unwrap());
     assert!(greeted(&mut there.stream).await.is_err() && greeted(&mut here).await.is_err());
 }
 
-/// Whoever holds a handshake open until its certificate is good no more has gained nothing.
+/// A client can't get around the removal of its CA by stalling the handshake across the reload.
 #[tokio::test]
-async fn a_handshake_that_outlasts_its_authority_leads_nowhere() {
+async fn a_ca_removed_during_the_handshake_closes_the_connection() {
     let set = Set::new();
     let (one, two) = (set.peer(1, &set.node(1)), set.peer(2, &set.node(2)));
     let (listener, address, _) = listen(&one, BOUNDS).await;
     let accepted = accept(&listener);
-    // Both have said hello before the files change; what the client shows comes after.
+    // ClientHello and ServerHello are sent before the files change, and the client's certificate afterwards.
     let (near, far) = tokio::io::duplex(1 << 16);
     let (mut of_client, mut to_client) = tokio::io::split(far);
     let (mut of_node, mut to_node) = TcpStream::connect(address).await.unwrap().into_split();
@@ -336,13 +336,13 @@ async fn a_handshake_that_outlasts_its_authority_leads_nowhere() {
     tokio::spawn(async move { tokio::io::copy(&mut of_node, &mut to_client).await });
     let mut stream = timeout(WAIT, shaking).await.unwrap().unwrap().unwrap();
     let _ = greeted(&mut stream).await;
-    // Whoever serves a connection reads from it.
+    // The cut takes effect on a read, which a real server always has pending.
     let mut there = timeout(WAIT, accepted).await.unwrap().unwrap();
-    assert!(greeted(&mut there.stream).await.is_err(), "it goes on");
+    assert!(greeted(&mut there.stream).await.is_err(), "the connection must be closed");
 }
 
 #[tokio::test]
-async fn what_is_taken_back_is_refused() {
+async fn a_revoked_certificate_is_rejected() {
     use rcgen::{CertificateRevocationListParams, KeyIdMethod, KeyPair, RevokedCertParams, SerialNumber};
     use time::OffsetDateTime;
     let set = Set::new();
@@ -389,10 +389,10 @@ async fn what_is_taken_back_is_refused() {
     let mut there = accepted.await.unwrap();
     crl(Some(serial));
     assert!(one.reload().await.unwrap());
-    assert!(greeted(&mut there.stream).await.is_err(), "what is open is cut");
+    assert!(greeted(&mut there.stream).await.is_err(), "the open connection is closed");
     let going_on = accept(&listener);
     let again = async { greeted(&mut net.connect_to(1, &address).await?).await };
-    assert!(again.await.is_err(), "and is not let in again");
+    assert!(again.await.is_err(), "a new connection is rejected");
     going_on.abort();
 }
 
@@ -404,7 +404,7 @@ async fn handshakes_are_bounded_in_number_and_time_and_connections_in_age() {
     let bounds = Bounds { handshakes_max: 4, ..BOUNDS };
     let (listener, address, metrics) = listen(&certificates, bounds).await;
     let accepted = accept(&listener);
-    // Ten that say nothing; an honest client comes through all the same.
+    // Ten silent connections don't keep a real client out.
     let mut silent = Vec::new();
     for _ in 0..10 {
         silent.push(TcpStream::connect(address).await.unwrap());
@@ -414,7 +414,7 @@ async fn handshakes_are_bounded_in_number_and_time_and_connections_in_age() {
     assert_eq!(greeted(&mut stream).await.unwrap(), b'!');
     accepted.await.unwrap();
     assert!(metrics.encode().contains("reason=\"handshakes_max\"} 7"), "{}", metrics.encode());
-    assert!(silent[0].read_u8().await.is_err(), "the oldest was cut");
+    assert!(silent[0].read_u8().await.is_err(), "the oldest handshake was aborted");
 
     let short = Duration::from_millis(300);
     let bounds = Bounds { handshake: short, age_max: short, grace: short, ..BOUNDS };
@@ -427,13 +427,13 @@ async fn handshakes_are_bounded_in_number_and_time_and_connections_in_age() {
     assert_eq!(greeted(&mut stream).await.unwrap(), b'!');
     let mut there = accepted.await.unwrap();
     let (retires, now) = (there.retires.unwrap().0, Instant::now());
-    assert!(retires < now + short.mul_f64(1.2), "about its age");
-    assert!(greeted(&mut there.stream).await.is_err(), "cut a while later");
+    assert!(retires < now + short.mul_f64(1.2), "it retires at about its maximum age");
+    assert!(greeted(&mut there.stream).await.is_err(), "it is closed after the grace period");
     assert!(Instant::now() >= retires + short);
 }
 
 #[test]
-fn clients_and_peers_have_authorities_of_their_own() {
+fn clients_and_peers_must_not_share_a_ca() {
     let set = Set::new();
     let server = set.files("server", &set.server(&["localhost"]), Some("clients-ca.pem"), Asked::Optional);
     let peer = set.files("node-1", &set.node(1), Some("peers-ca.pem"), Asked::Required);
@@ -445,7 +445,7 @@ fn clients_and_peers_have_authorities_of_their_own() {
 }
 
 #[test]
-fn what_is_wrong_with_a_file_is_told_without_its_content() {
+fn errors_do_not_quote_the_contents_of_a_file() {
     let set = Set::new();
     let read = |files: TlsFiles| Certificates::read(files, Role::Listener, set.clock.clone()).unwrap_err().to_string();
     let files = set.files("server", &set.server(&["localhost"]), Some("clients-ca.pem"), Asked::Optional);

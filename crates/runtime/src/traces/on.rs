@@ -1,4 +1,4 @@
-//! The spans themselves.
+//! OpenTelemetry spans and W3C Trace Context propagation, for the `otel` feature.
 
 use futures_util::future::BoxFuture;
 use http::HeaderMap;
@@ -11,14 +11,14 @@ use tracing_opentelemetry::OpenTelemetrySpanExt;
 
 /// The target of all spans.
 pub const TARGET: &str = "semel::traces";
-/// Where a caller says which trace its request belongs to (W3C Trace Context).
+/// The W3C Trace Context header that carries the caller's span.
 const TRACEPARENT: &str = "traceparent";
 
-/// The trace that a request belongs to, if it says so.
+/// A request's parent trace context, if it has one.
 #[derive(Clone, Debug)]
 pub struct Parent(Option<Context>);
 
-/// The trace that the request with these fields belongs to: one field of the version 00, or none.
+/// Extracts the parent context from request headers. There must be exactly one `traceparent`, of version 00.
 pub fn parent(fields: &HeaderMap) -> Parent {
     let mut lines = fields.get_all(TRACEPARENT).iter();
     let line = lines.next().filter(|_| lines.next().is_none()).and_then(|line| line.to_str().ok());
@@ -38,12 +38,12 @@ fn context(line: &str) -> Option<Context> {
     context.is_valid().then(|| Context::new().with_remote_span_context(context))
 }
 
-/// The trace that this text names, if it does.
+/// Parses a `traceparent` value. An invalid one gives no parent.
 pub fn named(line: Option<&str>) -> Parent {
     Parent(line.and_then(context))
 }
 
-/// The present span, as the trace that whoever is asked next belongs to; none where nobody collects it.
+/// The current span as a `traceparent` value for outgoing requests, or `None` if it isn't being traced.
 pub fn own() -> Option<String> {
     let context = Span::current().context();
     let span = context.span().span_context().clone();
@@ -51,24 +51,24 @@ pub fn own() -> Option<String> {
     span.is_valid().then(|| format!("00-{}-{}-{flags:02x}", span.trace_id(), span.span_id()))
 }
 
-/// Says among these fields that whoever gets them belongs to the present span.
+/// Injects the current span into outgoing headers.
 pub fn pass_on(fields: &mut HeaderMap) {
     if let Some(own) = own().and_then(|own| own.parse().ok()) {
         fields.insert(TRACEPARENT, own);
     }
 }
 
-/// This future, which goes on in a task of its own, as a part of the present span.
+/// Attaches `future` to the current span, so that it stays in the trace when it is spawned.
 pub fn here<F: Future>(future: F) -> impl Future<Output = F::Output> {
     future.in_current_span()
 }
 
-/// This future inside of a span of this name, where it belongs to a trace; by itself where it doesn't.
+/// Runs `future` in a new span if there is a parent context, and without a span otherwise.
 pub fn part_of<'a, T: 'a>(parent: Parent, name: &'static str, future: BoxFuture<'a, T>) -> BoxFuture<'a, T> {
     if parent.0.is_some() { Box::pin(within(name, parent, future)) } else { future }
 }
 
-/// This future inside of a span of this name.
+/// Runs `future` in a new span called `name`.
 pub fn within<F: Future>(name: &'static str, parent: Parent, future: F) -> impl Future<Output = F::Output> {
     let span = tracing::info_span!(
         target: TARGET,
@@ -79,19 +79,19 @@ pub fn within<F: Future>(name: &'static str, parent: Parent, future: F) -> impl 
         answer = Empty
     );
     if let Parent(Some(parent)) = parent {
-        // A span that nobody collects has no parent either.
+        // This fails only if the span isn't being collected, and then it needs no parent.
         let _ = span.set_parent(parent);
     }
     future.instrument(span)
 }
 
-/// Says which record the present call is about, by its keyed hash.
+/// Sets the current span's `record` attribute to the record's keyed hash.
 pub fn record(hash: &[u8]) {
     let text = semel_core::id::hex(hash);
     Span::current().record("record", text.as_str());
 }
 
-/// Says how the present call was answered, in a word of the metrics.
+/// Sets the current span's `answer` attribute, which takes the same values as the metric label.
 pub fn answered(word: &'static str) {
     Span::current().record("answer", word);
 }
@@ -100,7 +100,7 @@ pub fn answered(word: &'static str) {
 mod tests {
     use super::*;
 
-    /// A proxy's span, a node's below it: each names itself to whoever it asks, within the one trace of the caller.
+    /// A request passes through a proxy and then a node. Each has its own span, within the caller's trace.
     #[test]
     fn spans_are_linked_from_one_to_the_next() {
         use futures_util::{FutureExt, future::ready};
@@ -119,7 +119,7 @@ mod tests {
                 assert_eq!((&one[..36], &one[52..]), (&other[..36], &other[52..]), "one trace");
                 assert_ne!(one[36..52], other[36..52], "another span");
             }
-            assert_eq!(ask(named(None)), None, "what belongs to no trace has no span");
+            assert_eq!(ask(named(None)), None, "a request without a parent gets no span");
             let mut fields = HeaderMap::new();
             within("door", named(Some(caller)), ready(()).map(|()| pass_on(&mut fields))).now_or_never();
             assert_eq!(fields[TRACEPARENT].to_str().unwrap()[..36], caller[..36]);
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn the_callers_trace_is_read_in_its_one_form() {
+    fn only_a_single_valid_traceparent_is_accepted() {
         let of = |lines: &[&str]| {
             let fields = lines.iter().map(|line| (TRACEPARENT.parse().unwrap(), line.parse().unwrap())).collect();
             parent(&fields).0.map(|context| context.span().span_context().trace_id().to_string())

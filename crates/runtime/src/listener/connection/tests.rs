@@ -1,4 +1,4 @@
-//! In real time: short spans, of which the lower bounds alone are checked.
+//! These tests use real time with short timeouts, so they check only lower bounds.
 
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex},
@@ -11,7 +11,7 @@ const IDLE: Duration = Duration::from_millis(1500);
 const HEAD: Duration = Duration::from_millis(300);
 const TIMEOUTS: Timeouts = Timeouts { head: HEAD, idle: IDLE, unproven: None };
 
-/// A client's end, and the server's as it is watched.
+/// Returns the client's socket, the server's watched socket and its activity.
 fn pair() -> (DuplexStream, Watched<DuplexStream>, Arc<Activity>) {
     let (client, socket) = duplex(1024);
     let activity = Activity::new(true);
@@ -25,7 +25,7 @@ async fn pass(client: &mut DuplexStream, server: &mut Watched<DuplexStream>, byt
     assert_eq!(read, bytes);
 }
 
-/// Why it outstays, and after how long.
+/// Returns which timeout expired, and after how long.
 async fn timed_out(activity: &Activity) -> (&'static str, Duration) {
     let began = Instant::now();
     let why = timeout(20 * IDLE, activity.timed_out(TIMEOUTS)).await.unwrap_or("never");
@@ -33,14 +33,14 @@ async fn timed_out(activity: &Activity) -> (&'static str, Duration) {
 }
 
 #[tokio::test]
-async fn a_connection_without_a_byte_is_idle() {
+async fn a_silent_connection_hits_the_idle_timeout() {
     let (_client, _server, activity) = pair();
     let (why, after) = timed_out(&activity).await;
     assert!(why == "idle_timeout" && after >= IDLE, "{why} {after:?}");
 }
 
 #[tokio::test]
-async fn a_head_counts_from_its_first_byte_also_after_a_pause() {
+async fn the_head_timeout_runs_from_the_first_byte_despite_later_bytes() {
     let (mut client, mut server, activity) = pair();
     let watched = Arc::clone(&activity);
     let watching = tokio::spawn(async move { timed_out(&watched).await });
@@ -53,30 +53,30 @@ async fn a_head_counts_from_its_first_byte_also_after_a_pause() {
 }
 
 #[tokio::test]
-async fn a_connection_is_idle_from_its_last_answer_on() {
+async fn the_idle_timeout_runs_from_the_last_response() {
     let (mut client, mut server, activity) = pair();
     pass(&mut client, &mut server, b"POST /v1/claim HTTP/1.1\r\n\r\n").await;
     let answering = activity.answering();
-    // What comes now is its body, however slowly, and nothing outstays while it is answered.
+    // These bytes are the request's body. No timeout expires while the request is in flight.
     pass(&mut client, &mut server, b"{}").await;
     assert!(timeout(2 * IDLE, activity.timed_out(TIMEOUTS)).await.is_err());
     server.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
     drop(answering);
-    // A line break too many, as some clients send it, begins no head.
+    // An extra line break, which some clients send, doesn't start a request head.
     pass(&mut client, &mut server, b"\r\n").await;
     let (why, after) = timed_out(&activity).await;
     assert!(why == "idle_timeout" && after >= IDLE - HEAD, "{why} {after:?}");
 }
 
 #[tokio::test]
-async fn half_the_preface_of_http_2_is_a_slow_head() {
+async fn a_partial_http2_preface_hits_the_head_timeout() {
     let (mut client, mut server, activity) = pair();
     pass(&mut client, &mut server, b"PRI * HT").await;
     assert_eq!(timed_out(&activity).await.0, "head_timeout");
 }
 
 #[tokio::test]
-async fn frames_of_http_2_are_no_slow_head() {
+async fn http2_frames_do_not_start_the_head_timeout() {
     let (mut client, mut server, activity) = pair();
     pass(&mut client, &mut server, b"PR").await;
     pass(&mut client, &mut server, b"I * HTTP/2.0\r\n\r\nSM\r\n\r\n").await;
@@ -86,7 +86,7 @@ async fn frames_of_http_2_are_no_slow_head() {
 }
 
 #[tokio::test]
-async fn without_a_credential_a_connection_ends_whatever_moves_on_it() {
+async fn an_unauthenticated_connection_times_out_despite_traffic() {
     let timeouts = Timeouts { unproven: Some(2 * HEAD), ..TIMEOUTS };
     let (mut client, mut server, activity) = pair();
     let began = Instant::now();
@@ -102,24 +102,24 @@ async fn without_a_credential_a_connection_ends_whatever_moves_on_it() {
         () = sleep(20 * IDLE) => "never",
     };
     assert!(why == "unauthenticated_timeout" && began.elapsed() >= 2 * HEAD, "{why}");
-    // While it is being refused, too: it may be made to go on for long.
+    // The timeout also applies while a request is in flight, because a client can drag out its rejection.
     let (_client, _server, activity) = pair();
     let _answering = activity.answering();
     assert_eq!(activity.timed_out(timeouts).await, "unauthenticated_timeout");
-    // A good one, once, is enough.
+    // One valid credential lifts the timeout.
     let (_client, _server, activity) = pair();
     activity.proven.prove();
     assert_eq!(activity.timed_out(timeouts).await, "idle_timeout");
 }
 
 #[tokio::test]
-async fn too_many_resets_without_a_credential_end_the_connection_with_a_word() {
+async fn an_unauthenticated_reset_flood_is_closed_with_goaway() {
     let reset = [0, 0, 4, 3, 0, 0, 0, 0, 1, 0, 0, 0, 8];
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     for is_proven in [false, true] {
         let (mut client, mut server, activity) = pair();
         pass(&mut client, &mut server, preface).await;
-        // Settings of its own, whole.
+        // The server sends a complete SETTINGS frame.
         server.write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0]).await.unwrap();
         if is_proven {
             activity.proven.prove();
@@ -138,13 +138,13 @@ async fn too_many_resets_without_a_credential_end_the_connection_with_a_word() {
 }
 
 #[tokio::test]
-async fn only_a_connection_of_many_requests_lets_others_run_before_it_writes() {
+async fn only_a_busy_connection_yields_before_writing() {
     let (_client, mut server, activity) = pair();
     let mut answering = Vec::new();
     for requests in 1..=limits::ANSWERS_GATHERED_FROM + 1 {
         answering.push(activity.answering());
         let is_written = server.write(b"x").now_or_never().is_some();
         assert_eq!(is_written, requests < limits::ANSWERS_GATHERED_FROM);
-        assert!(is_written || server.write(b"x").now_or_never().is_some(), "once is enough");
+        assert!(is_written || server.write(b"x").now_or_never().is_some(), "it yields only once");
     }
 }
