@@ -1,4 +1,4 @@
-# Three nodes on one machine, with TLS, tokens and continuous backup. Set-up: docs/operations/deployment.md#docker-compose
+# Three nodes on one machine, with TLS, tokens and continuous backup. Set-up: docs/operations/containers.md#docker-compose
 # No service initializes the cluster, so `docker compose up` can never replace lost volumes with an empty cluster.
 name: semel
 

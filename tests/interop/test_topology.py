@@ -1,4 +1,4 @@
-"""Caddy and HAProxy in front of the proxy and behind it, as docs/proxy.md describes them."""
+"""Caddy and HAProxy in front of the proxy and behind it, as docs/reference/proxy.md describes them."""
 
 import sys
 

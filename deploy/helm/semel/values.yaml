@@ -1,4 +1,4 @@
-# See docs/operations/deployment.md. NAME below is the release name, plus "-semel" unless it contains that word.
+# See docs/operations/kubernetes.md. NAME below is the release name, plus "-semel" unless it contains that word.
 
 image:
   # Required. No image is published: build one and push it to your registry.

@@ -17,7 +17,7 @@ pod is unready, a rollout would stop a working node and could lose the quorum. T
 {{- if not $isReady -}}
 {{- $unready = $podName -}}
 {{- else if $unready -}}
-{{- fail (printf "the pod %s is not ready, and an upgrade would restart %s meanwhile, which can cost the quorum. Upgrade once it is ready. If it needs this upgrade to recover, see docs/operations/deployment.md#upgrade-while-a-node-is-down" $unready $podName) -}}
+{{- fail (printf "the pod %s is not ready, and an upgrade would restart %s meanwhile, which can cost the quorum. Upgrade once it is ready. If it needs this upgrade to recover, see docs/operations/kubernetes.md#upgrade-while-a-node-is-down" $unready $podName) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

@@ -13,7 +13,7 @@
 {{- $size := toString $claim.resources.requests.storage -}}
 {{- $class := $claim.storageClassName | default "" -}}
 {{- if or (ne (include "semel.megabytes" $size) (include "semel.megabytes" $wanted.size)) (ne $class ($wanted.storageClass | default "")) -}}
-{{- fail (printf "persistence was size %s and class %q, and Kubernetes can't change that in place. Resize the claims, run `kubectl -n %s delete statefulset %s --cascade=orphan`, which keeps the pods, and upgrade again: docs/operations/deployment.md#grow-the-volumes" $size $class $.Release.Namespace $name) -}}
+{{- fail (printf "persistence was size %s and class %q, and Kubernetes can't change that in place. Resize the claims, run `kubectl -n %s delete statefulset %s --cascade=orphan`, which keeps the pods, and upgrade again: docs/operations/kubernetes.md#grow-the-volumes" $size $class $.Release.Namespace $name) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

@@ -32,7 +32,7 @@ import org.springframework.security.core.authority.AuthorityUtils;
 import org.springframework.security.core.context.SecurityContextHolder;
 import org.springframework.security.core.context.SecurityContextImpl;
 
-/** The context hook of the README, with Spring Security's method security. */
+/** The context hook that docs/reference/java.md links to, with Spring Security's method security. */
 @SpringBootTest(classes = DurableSecurityTest.App.class, webEnvironment = SpringBootTest.WebEnvironment.NONE)
 @ExtendWith(SemelExtension.class)
 class DurableSecurityTest {
