@@ -1,4 +1,4 @@
-//! Generates the protocol between nodes, which is not part of the public schema.
+//! Generates the gRPC code of the peer protocol, which is not part of the public schema.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");

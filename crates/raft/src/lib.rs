@@ -1,8 +1,43 @@
-//! Consensus: which commands are decided, in which order, and at what time.
+//! Raft consensus: replicates commands in one order, and stamps them with cluster time.
 //!
-//! [`Consensus`] is all that the rest of the node sees. A command goes `propose` → `log_store` → the log on disk and the
-//! other members → a quorum → `state_machine` → the records, and its answer goes back to whoever waits. Underneath works
-//! openraft, none of whose types leaves this crate.
+//! [`Consensus`] is the only interface that the rest of the node uses. It is built on openraft, which the comments also
+//! call *the core*, and exposes none of its types. For the algorithm, see Ongaro and Ousterhout, "In Search of an
+//! Understandable Consensus Algorithm".
+//!
+//! A command is batched into a log entry (`pipeline::propose`), written to the write-ahead log (`storage::log_store`)
+//! and sent to the other members. Once a quorum has synced it, it is committed. Every node then applies it to its
+//! records (`storage::state_machine`), and the caller gets the result.
+//!
+//! # Why a key can't run twice after a leader's crash
+//!
+//! A client runs a key's handler only if its claim is granted. The grant is decided when the claim is *applied*, by
+//! deterministic rules (`semel_records`), so every node reaches the same decision. Say that the leader crashes while it
+//! is handling a claim:
+//!
+//! - If the client got the grant, the entry is durable on a quorum (C1). Raft elects only a leader that has every
+//!   committed entry, so any other attempt finds the key's record, and is not granted.
+//! - If the client got no answer, it has not run the handler. The entry either survives or is discarded. A retry comes
+//!   later in the same log, so at most one attempt owns the key. An error says whether the command may still take
+//!   effect (P1 in `pipeline::propose`).
+//! - A deposed leader that is still running can't grant anything, because it can't commit. Nor can it serve a stale
+//!   read (C5).
+//! - A wrong clock on the new leader can't expire the owner's lease early, because leases use the cluster time in the
+//!   log (`pipeline::cluster_time`). When a lease does expire, the record remains. The outcome is unknown, so by
+//!   default the key is held instead of being granted again.
+//!
+//! Raft assumes that a disk never forgets a synced write. `cluster::rejoin` checks that after every restart, and
+//! `cluster::rollback` quarantines the cluster if a whole quorum has forgotten one.
+//!
+//! # Terms
+//!
+//! - A *position* numbers each applied command, and a claim's fence is its position. A log *index* numbers entries,
+//!   each of which can hold many commands.
+//! - A *disk id* is a random id for one copy of a node's data. A member is a node id together with a disk id.
+//! - A *lineage* is a cluster together with all the clusters that were restored from it.
+//! - A *tick* is an entry without commands, which advances cluster time so that deadlines take effect.
+//! - A *feature level* says which kinds of command every voter supports. It rises after a rolling upgrade.
+//!
+//! # Layers
 //!
 //! Each layer imports only those before it:
 //!
@@ -16,12 +51,13 @@
 //!
 //! # Invariants
 //!
-//! - C1. An answer is given only after its entry was durable on a quorum and applied here.
-//! - C2. A caller that goes away cancels its waiting, never the work.
+//! - C1. A command's result is returned only after its entry is durable on a quorum, and has been applied on this node.
+//! - C2. A caller that disconnects stops waiting, but its command is not cancelled.
 //! - C3. The log is purged only up to the older of two verified snapshots, and never within
-//!   [`PURGE_MARGIN_ENTRIES`](semel_core::limits::PURGE_MARGIN_ENTRIES) of what is applied.
-//! - C4. A fatal error of the core, of the log or of the store ends the process.
-//! - C5. A read is answered only after a quorum has followed its leader in something that was sent after the read came.
+//!   [`PURGE_MARGIN_ENTRIES`](semel_core::limits::PURGE_MARGIN_ENTRIES) of the applied index.
+//! - C4. A fatal error in openraft, the log or the store ends the process.
+//! - C5. A read is answered only after a quorum has accepted the leader in a message that was sent after the read
+//!   arrived (ReadIndex).
 #![warn(unreachable_pub)]
 
 mod base;
@@ -108,23 +144,23 @@ pub use crate::{
     storage::replay,
 };
 
-/// Which of the core's logs are worth writing, as tracing's directives. `raft_inner` has an error for each message that meets a core
-/// which has stopped, also in order; where one has failed, the node says so itself (C4).
+/// The `tracing` directives for openraft's logs. `raft_inner` is off because it logs an error for every message to a
+/// stopped core, even in a clean shutdown. The node reports real failures itself (C4).
 pub const CORE_LOG: &str = "openraft=error,openraft::raft::raft_inner=off";
 
 impl Consensus {
-    /// Opens what the data directory holds and takes part. Where it holds no log, the node is unformed until
-    /// [`Consensus::init_single`].
+    /// Opens the data directory, and starts or rejoins Raft. Without a log, the node is in no cluster until it is
+    /// initialized or added to one.
     ///
     /// # Errors
-    /// What keeps the node from taking part; nothing was served then.
+    /// If the node can't start. It has then served nothing.
     pub async fn start(options: Options) -> Result<Self, StartError> {
         Self::start_with(Rejoin::Quorum, options).await
     }
 
     /// As [`Consensus::start`], with a choice of whom a restarted node waits for.
     pub async fn start_with(rejoin: Rejoin, options: Options) -> Result<Self, StartError> {
-        // A restore that was broken off leaves nothing that a node in no cluster may hold.
+        // Remove the leftovers of an interrupted restore, so that they aren't taken for this node's data.
         let (disk, dir) = (Arc::clone(&options.disk), options.dir.clone());
         blocking(move || restore::clear(&*disk, &dir)).await?;
         let book = PeerConnections::new(Arc::clone(&options.net), options.known.clone());
@@ -165,14 +201,14 @@ impl Consensus {
             tokio::spawn(cluster::stall::watch(Arc::downgrade(&shared))),
         ]);
         if let Some(opened) = waiting {
-            // It ends with the verdict, or with the node; then it closes what is open.
+            // This task ends with a verdict or when the node stops, and closes the log unless Raft starts.
             let vouching = tokio::spawn(Arc::clone(&shared).run_rejoin_check(opened));
             *shared.vouching.lock() = Some(vouching);
         }
         Ok(Self { shared })
     }
 
-    /// Answers other nodes on this listener until `stopping` is true.
+    /// Serves the peer protocol on `listener` until `stopping` becomes true.
     pub fn serve_peers(
         &self,
         listener: Box<dyn Listener>,
@@ -181,13 +217,13 @@ impl Consensus {
         server::serve::serve(listener, PeerService(Arc::clone(&self.shared)), stopping)
     }
 
-    /// The keys that sealed fields are opened with.
+    /// The keys for decrypting fields that are encrypted at rest.
     pub fn keys(&self) -> &Arc<Keychain> {
         &self.shared.options.keys
     }
 
-    /// Refuses where this node lacks a key that the cluster's fields are sealed with: it goes on replicating, but does not
-    /// lead and takes nothing on.
+    /// Refuses if this node lacks one of the cluster's encryption keys. Such a node keeps replicating, but doesn't lead
+    /// or serve requests.
     ///
     /// # Errors
     /// `unavailable`.
@@ -199,7 +235,7 @@ impl Consensus {
         }
     }
 
-    /// Refuses with the reason why this node takes no part in a cluster, where it takes none.
+    /// Refuses, with the reason, unless Raft is running on this node.
     ///
     /// # Errors
     /// `unavailable`.
@@ -207,12 +243,12 @@ impl Consensus {
         self.running().map(|_| ())
     }
 
-    /// Whether the data directory held the log of a cluster, formed or half formed.
+    /// Whether this node has a cluster's log, even if the bootstrap is unfinished.
     pub fn has_log(&self) -> bool {
         self.shared.running.load().is_some() || self.shared.standing.lock().rejoining.is_some()
     }
 
-    /// Returns once the cluster has removed this node: there is nothing left for it to do.
+    /// Returns once this node has been removed from the cluster, so that it can exit.
     pub async fn removed(&self) {
         let mut removed = self.shared.removed.subscribe();
         if removed.wait_for(|removed| *removed).await.is_err() {
@@ -220,12 +256,12 @@ impl Consensus {
         }
     }
 
-    /// Has a command decided, and returns its answer as applied here. Dropping the future cancels the waiting, never a
-    /// command that was queued.
+    /// Replicates a command, and returns the result of applying it. Dropping the future doesn't cancel a command that
+    /// is already queued (C2).
     ///
     /// # Errors
-    /// `unavailable` and `rate_limited`: it was not proposed; `result_unknown`: it may have been, or may yet be, applied. What
-    /// the records refuse is in the answer.
+    /// `unavailable` or `rate_limited` if the command was not proposed. `result_unknown` if it may have been applied,
+    /// or may still be. If the state machine itself refuses the command, that is in the `Ok` value.
     pub async fn propose(&self, command: Arc<Logged>) -> Result<Applied, Refusal> {
         let running = self.led_for(std::slice::from_ref(&command)).await?;
         let (ticket, at_most) = (running.proposals.queue.push_one(command)?, running.proposals.timeout);
@@ -233,8 +269,8 @@ impl Consensus {
         ticket.answer(at_most).await
     }
 
-    /// Has commands decided in this order, others perhaps between them. All or none are queued; each has its own answer,
-    /// as for [`Consensus::propose`].
+    /// Replicates commands in the given order, possibly with other callers' commands between them. They are queued
+    /// together, and each has its own result, as for [`Consensus::propose`].
     pub async fn propose_many(&self, commands: Vec<Arc<Logged>>) -> Vec<Result<Applied, Refusal>> {
         let count = commands.len();
         match self.queue(commands).await {
@@ -256,14 +292,15 @@ impl Consensus {
         Ok((running.proposals.queue.push(commands)?, running.proposals.timeout))
     }
 
-    /// What runs, once somebody leads to whom these commands can be proposed.
+    /// Waits for a leader, and checks that these commands may be proposed.
     async fn led_for(&self, commands: &[Arc<Logged>]) -> Result<Arc<Running>, Refusal> {
         let running = self.running()?;
         running.proposals.judge_level(commands)?;
         has_leader(&running).await?;
         if commands.iter().any(|command| command.concerns_effect()) {
             self.gate().check_active(running.identity.cluster_id)?;
-            // Kept out of the log: a successor would take them for a sign that this cluster still serves.
+            // Keep them out of the log, because the restored cluster would take them as a sign that this one still
+            // serves.
             if self.gate().has_backup() && running.records.read().ended().is_some() {
                 return Err(unavailable(
                     "this cluster is read-only since its final backup; use the cluster restored from that backup",
@@ -276,18 +313,19 @@ impl Consensus {
         Ok(running)
     }
 
-    /// Returns once the state applied here holds everything that was answered, anywhere, before this call.
+    /// Makes the next read linearizable: returns once this node has applied every command that any node had answered
+    /// before this call.
     ///
     /// # Errors
-    /// `unavailable` where this node can't make sure of it.
+    /// `unavailable` if that can't be confirmed with a quorum.
     pub async fn read_barrier(&self) -> Result<(), Refusal> {
         let running = self.running()?;
         has_leader(&running).await?;
         running.barrier.pass().await.map(|_| ())
     }
 
-    /// The records' time: the leader's while this node leads; elsewhere the last applied, or what the leader told the last
-    /// [`Consensus::read_barrier`].
+    /// Cluster time. On the leader it is current. On a follower it is the later of the last applied time and the time
+    /// that the leader sent with the last [`Consensus::read_barrier`].
     pub fn now(&self) -> Time {
         self.shared.running.load().as_ref().map_or(Time::default(), |running| running.leadership.now())
     }
@@ -297,10 +335,10 @@ impl Consensus {
         self.shared.running.load().as_ref().map_or(Time::default(), |running| running.leadership.estimated_now())
     }
 
-    /// Has applied time reach `to`, or now where that is earlier, and answers the applied time.
+    /// Advances applied time to `to`, or to the current time if that is earlier, with a tick. Returns the applied time.
     ///
     /// # Errors
-    /// `unavailable` where no entry could be applied.
+    /// `unavailable` if no entry could be applied.
     pub async fn tick_to(&self, to: Time) -> Result<Time, Refusal> {
         let running = self.running()?;
         if running.applied_time() < to {
@@ -312,10 +350,11 @@ impl Consensus {
         Ok(running.applied_time())
     }
 
-    /// Takes a snapshot of what is applied, verifies it, and purges as the rule allows. Answers the index of its last entry.
+    /// Takes and verifies a snapshot of the applied state, and purges the log as far as C3 allows. Returns the
+    /// snapshot's last index.
     ///
     /// # Errors
-    /// `unavailable` where nothing was applied yet or the node is stopping.
+    /// `unavailable` if nothing has been applied yet, or the node is stopping.
     pub async fn snapshot_now(&self) -> Result<u64, Refusal> {
         let taken = self.running()?.compaction.take().await;
         taken.map(|id| id.index).map_err(|error| {
@@ -324,38 +363,38 @@ impl Consensus {
         })
     }
 
-    /// The state as applied here; empty while the node is unformed.
+    /// This node's applied state. It is empty until the node is in a cluster.
     pub fn records(&self) -> Arc<Records> {
         Arc::clone(&self.shared.records)
     }
 
-    /// What the scrub has read since the start.
+    /// The scrubber's totals since start-up.
     pub fn scrubbed(&self) -> ScrubFigures {
         let running = self.shared.running.load();
         running.as_ref().map_or(ScrubFigures { bytes: 0, passes: 0 }, |running| running.scrubbed.read())
     }
 
-    /// Commands that wait to be proposed, and their bytes.
+    /// The number of commands in the proposal queue, and their size in bytes.
     pub fn queued(&self) -> (usize, usize) {
         self.shared.running.load().as_ref().map_or((0, 0), |running| running.proposals.queue.waiting())
     }
 
-    /// How much room the disk has; none while the node takes no part.
+    /// This node's disk space. `None` while Raft is not running.
     pub fn disk_room(&self) -> Option<DiskSpace> {
         self.shared.running.load().as_ref().map(|running| running.room.figures())
     }
 
-    /// Why this node takes nothing on for want of room, if that is so.
+    /// The error for writes, if this node's disk is full.
     pub fn lacks_room(&self) -> Option<Refusal> {
         self.shared.running.load().as_ref().and_then(|running| running.room.own_refusal())
     }
 
-    /// Segments of the log.
+    /// The number of segments in the write-ahead log.
     pub fn log_segments(&self) -> usize {
         self.shared.running.load().as_ref().map_or(0, |running| running.wal.segments())
     }
 
-    /// How this node stands.
+    /// This node's Raft status.
     pub fn status(&self) -> Status {
         match &*self.shared.running.load() {
             Some(running) => cluster::status::status(running),
@@ -374,18 +413,18 @@ impl Consensus {
     /// Returns once Raft's event loop has handled a message and the records can be read. Needs no quorum.
     pub async fn ping(&self) {
         if let Some(raft) = self.shared.running.load_full().map(|running| running.raft.clone()) {
-            // A loop that has stopped doesn't hang: the node is healing itself or exiting.
+            // A stopped loop counts as responsive: the node is being rebuilt or is exiting.
             let _ = raft.with_raft_state(|_| ()).await;
         }
         drop(self.shared.records.read());
     }
 
-    /// Whether this node leads, as it knows.
+    /// Whether this node believes that it is the leader.
     pub fn leads(&self) -> bool {
         self.shared.running.load().as_ref().is_some_and(|running| running.leadership.role().leading.is_some())
     }
 
-    /// Whether this node leads a quorum, or has lately heard of whoever leads.
+    /// Whether this node is a leader with a quorum, or has recently heard from the leader.
     pub fn is_in_touch(&self) -> bool {
         let Some(running) = &*self.shared.running.load() else { return false };
         let role = running.leadership.role();
@@ -399,35 +438,37 @@ impl Consensus {
         }
     }
 
-    /// Whether so many voters were heard lately, this node counted, that they could have a leader; or it is too early to tell.
+    /// Whether this node has recently heard from a majority of the voters, counting itself. Also true just after
+    /// start-up, when it is too early to tell.
     pub fn hears_quorum(&self) -> bool {
         self.shared.running.load().as_ref().is_none_or(|running| running.members.hears_quorum())
     }
 
-    /// How fast cluster time runs, in thousandths of this node's monotonic clock, while this node leads: slower beside a
-    /// quorum whose clocks are behind.
+    /// On the leader, the rate of cluster time in thousandths of the monotonic clock's. It is below 1000 while the
+    /// quorum's wall clocks are behind.
     pub fn time_rate(&self) -> Option<u64> {
         self.shared.running.load().as_ref().and_then(|running| running.leadership.time_rate())
     }
 
-    /// How often another node than before was seen to lead.
+    /// The number of leader changes that this node has seen.
     pub fn leader_changes(&self) -> u64 {
         self.shared.running.load().as_ref().map_or(0, |running| running.leadership.changes())
     }
 
-    /// Lets another member lead, if this node leads. Takes a while at most.
+    /// If this node is the leader, tries for a limited time to transfer leadership to another member.
     pub async fn resign(&self) {
         if let Some(running) = self.shared.running.load_full() {
             running.handover.resign().await;
         }
     }
 
-    /// Takes no more commands, waits a while for those in flight, and stops. The store is flushed and the log closed.
+    /// Shuts down gracefully: refuses new commands, waits briefly for those in flight, flushes the store and closes the
+    /// log.
     pub async fn shutdown(&self) {
         self.end_tasks();
         let vouching = self.shared.vouching.lock().take();
         if let Some(vouching) = vouching {
-            // It closes the log.
+            // The task closes the log.
             let _ = vouching.await;
         }
         if let Some(running) = self.shared.running.load_full() {
@@ -435,7 +476,8 @@ impl Consensus {
         }
     }
 
-    /// Nobody looks after this node any more: it takes nothing on, and what fails from now on ends no process. Does not wait.
+    /// Stops the node without waiting, for an owner that has dropped it. It accepts no more writes, and later failures
+    /// don't end the process.
     pub fn abandon(&self) {
         self.end_tasks();
         self.shared.records.abandon();
@@ -474,9 +516,9 @@ impl Consensus {
     }
 }
 
-/// Waits until somebody leads.
+/// Waits for a leader to be known.
 async fn has_leader(running: &Running) -> Result<(), Refusal> {
-    // Boxed: who leads is known but for moments, and every call's future would be as large as that wait.
+    // The leader is almost always known. Box the rare wait, so that it doesn't enlarge every caller's future.
     match running.lead().now_or_never() {
         Some(lead) => lead?,
         None => Box::pin(running.lead()).await?,

@@ -49,7 +49,7 @@ use crate::{
     transport::peer_tracker,
 };
 
-/// Engines in memory. One that is kept outlives its node, as a directory would.
+/// In-memory storage engines. They can outlive their node, as a directory on disk would.
 #[derive(Default)]
 pub(super) struct MemoryEngines {
     present: Mutex<Option<Arc<dyn Engine>>>,
@@ -112,7 +112,7 @@ fn options(disk: Arc<dyn Disk>, dir: &Path, engines: Arc<dyn OpenEngine>) -> Opt
     }
 }
 
-/// A node on a disk that forgets what was not synced.
+/// A single node on a simulated disk that loses unsynced writes in a crash.
 struct Node {
     disk: FaultDisk,
     engines: Arc<MemoryEngines>,
@@ -135,7 +135,7 @@ impl Node {
         self.consensus.init_single(addresses(), init()).await
     }
 
-    /// The machine crashes: what was not synced is lost, and the store with it where `keep_store` is false.
+    /// Crashes and restarts the machine. Unsynced writes are lost, and so is the store unless `keep_store`.
     async fn crash(self, keep_store: bool) -> Result<Self, StartError> {
         let disk = self.disk.crashed(Crash::LoseUnsynced);
         self.consensus.shutdown().await;
@@ -257,14 +257,14 @@ async fn a_node_forms_a_cluster_alone_and_answers() {
     assert_eq!(consensus.propose(claim(2)).await.unwrap_err().code, Code::Unavailable);
 }
 
-/// It was refused as begun already, for as long as the process lived.
+/// A log can be created only once, so a process that fails to open it can't retry. It exits, and a restart continues.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_that_was_begun_and_could_not_be_opened_is_gone_on_with_after_a_restart() {
+async fn a_restart_continues_with_a_new_log_that_failed_to_open() {
     let (disk, engines) = (FaultDisk::new(), Arc::new(MemoryEngines::default()));
     let consensus = start(&disk, &engines).await.unwrap();
     let node = Node { disk, engines, consensus };
     let said = last_words();
-    // The first look is whether a log lies there, the second is at the one that was just begun.
+    // The first listing checks whether a log exists, and the second opens the new one.
     node.disk.fail_on(Call::List, "wal", 1, Failure::Eio);
     assert!(node.form().await.is_err());
     assert!(said.lock().iter().any(|reason| reason.contains("cannot join")), "the process ends");
@@ -285,7 +285,7 @@ async fn acknowledged_answers_survive_a_crash_with_and_without_the_store() {
         node.consensus.read_barrier().await.unwrap();
         for (key, fence) in &fences {
             let records = node.consensus.records();
-            let head = records.read().load(&record(*key)).expect("what was granted is remembered");
+            let head = records.read().load(&record(*key)).expect("a granted claim survives the crash");
             let semel_records::data::Stored::InProgress(owned) = &head.stored else { panic!("{head:?}") };
             assert_eq!(owned.fence(), *fence);
         }
@@ -332,15 +332,15 @@ async fn a_command_outlives_its_caller() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_and_the_log_behind_it_rebuild_the_store() {
+async fn a_snapshot_and_the_log_after_it_rebuild_the_store() {
     let mut node = Node::new().await;
     node.consensus.propose(open_tenant()).await.unwrap();
-    // Enough entries for the margin below which the log is purged.
+    // Write more entries than the purge margin.
     for key in 0..150 {
         node.claim(key).await;
     }
     let first = node.consensus.snapshot_now().await.unwrap();
-    assert_eq!(node.consensus.status().purged, None, "one snapshot is no reason to forget the log");
+    assert_eq!(node.consensus.status().purged, None, "one snapshot doesn't allow a purge");
     for key in 150..300 {
         node.claim(key).await;
     }
@@ -359,14 +359,14 @@ async fn a_snapshot_and_the_log_behind_it_rebuild_the_store() {
     for key in [0, 149, 150, 299, 300, 319] {
         assert!(is_in_progress(&node.claim(key).await), "{key}");
     }
-    // Now the newest file rots: the older one and the log from there on hold as much.
+    // Corrupt the newest snapshot. The older one and the log after it hold the same state.
     let newest = node.snapshots().pop().unwrap();
     assert!(node.disk.flip_bit(&newest, 200, 3));
     node = node.crash(false).await.unwrap();
     for key in [0, 149, 150, 299, 300, 319] {
         assert!(is_in_progress(&node.claim(key).await), "{key}");
     }
-    // Both rot: nothing reaches the log's first entry, and the node says so instead of serving.
+    // Corrupt both. Nothing covers the purged entries, so the node refuses to start.
     for file in node.snapshots() {
         assert!(node.disk.flip_bit(&file, 200, 3));
     }
@@ -376,7 +376,7 @@ async fn a_snapshot_and_the_log_behind_it_rebuild_the_store() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_and_purges_under_load_never_stop_the_node() {
-    // All callers may share every entry.
+    // In the worst case, every entry is shared by all callers.
     const EACH: u64 = 2 * limits::PURGE_MARGIN_ENTRIES;
     let node = Node::new().await;
     node.consensus.propose(open_tenant()).await.unwrap();
@@ -408,7 +408,7 @@ async fn snapshots_and_purges_under_load_never_stop_the_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn files_and_fjall_come_back_also_without_the_store() {
+async fn a_node_on_real_files_restarts_with_and_without_its_store() {
     let dir = tempfile::tempdir().unwrap();
     let start = || {
         let engines = Arc::new(EngineDirectory::new(dir.path().join("store"), EngineKind::Fjall));
@@ -435,7 +435,7 @@ async fn files_and_fjall_come_back_also_without_the_store() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_that_lost_what_the_store_holds_is_not_served() {
+async fn a_node_does_not_start_if_its_store_is_ahead_of_its_log() {
     let node = Node::new().await;
     node.consensus.propose(open_tenant()).await.unwrap();
     let yesterday = node.disk.crashed(Crash::LoseUnsynced);
@@ -452,11 +452,11 @@ async fn another_nodes_directory_is_refused() {
     let node = Node::new().await;
     node.consensus.shutdown().await;
     let other = Options { node_id: 2, ..options(Arc::new(node.disk.clone()), Path::new(DIR), node.engines.clone()) };
-    let refused = Consensus::start(other).await.err().expect("it is node 1's");
+    let refused = Consensus::start(other).await.err().expect("the directory belongs to node 1");
     assert!(matches!(refused, StartError::Node { found: 1, expected: 2 }), "{refused}");
 }
 
-/// What nodes would have ended the process with, from now on.
+/// Replaces the exit on fatal errors with a hook, and returns the list of their reasons.
 fn last_words() -> Arc<Mutex<Vec<String>>> {
     let said = Arc::new(Mutex::new(Vec::new()));
     let heard = Arc::clone(&said);
@@ -471,7 +471,7 @@ async fn a_failed_sync_of_the_log_ends_the_node() {
     let said = last_words();
     node.disk.fail_on(Call::Sync, "wal", 0, Failure::Eio);
     let refused = node.consensus.propose(claim(1)).await.unwrap_err();
-    assert_eq!(refused.code, Code::ResultUnknown, "what was written may be found after a restart");
+    assert_eq!(refused.code, Code::ResultUnknown, "the entry may still be in the log after a restart");
     wait_for(|| said.lock().iter().find(|reason| reason.contains("the log can't be written")).cloned()).await;
 }
 
@@ -479,15 +479,16 @@ async fn a_failed_sync_of_the_log_ends_the_node() {
 async fn a_failed_sync_of_a_seal_ends_the_node_although_nobody_waits_for_it() {
     let node = Node::new().await;
     let said = last_words();
-    // The entry's sync passes, and the seal behind it fails. Where an earlier seal comes between, the entry's does.
+    // The entry's sync succeeds, and the seal after it fails. If an earlier seal is synced first, the entry's sync
+    // fails instead.
     node.disk.fail_on(Call::Sync, "wal", 1, Failure::Eio);
     let _ = node.consensus.propose(open_tenant()).await;
     wait_for(|| said.lock().iter().find(|reason| reason.contains("the log can't be written")).cloned()).await;
 }
 
-/// Whoever embeds a node may drop it, and remove its directory while what it began is still at work there.
+/// A program that embeds a node may drop it, and remove its directory while background work is still running.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_was_abandoned_writes_nothing_and_ends_nothing() {
+async fn an_abandoned_node_writes_nothing_and_does_not_end_the_process() {
     let node = Node::new().await;
     node.consensus.propose(open_tenant()).await.unwrap();
     let said = last_words();
@@ -495,7 +496,7 @@ async fn a_node_that_was_abandoned_writes_nothing_and_ends_nothing() {
     let wal = node.consensus.shared.running.load_full().unwrap().wal.clone();
     assert!(
         matches!(wal.room().await, Err(semel_storage::wal::WalError::Closed)),
-        "no failure that comes later is told"
+        "the log is closed, so later failures are not reported"
     );
     node.consensus.propose(claim(1)).await.unwrap_err();
     node.consensus.shutdown().await;
@@ -503,7 +504,7 @@ async fn a_node_that_was_abandoned_writes_nothing_and_ends_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_note_of_a_peer_that_cannot_be_written_ends_the_node() {
+async fn a_failed_write_of_a_peer_mark_ends_the_node() {
     let node = Node::new().await;
     let said = last_words();
     let shared = &node.consensus.shared;
@@ -515,13 +516,13 @@ async fn a_note_of_a_peer_that_cannot_be_written_ends_the_node() {
     wait_for(|| said.lock().iter().find(|reason| reason.contains("the log can't be written")).cloned()).await;
 }
 
-/// Whoever embeds a node may drop the runtime around it: that is no failure of the core, whichever of its tasks goes first.
+/// A program that embeds a node may drop its runtime. That is not a fatal error, whichever task is dropped first.
 #[test]
-fn a_runtime_that_ends_around_a_node_ends_nothing_else() {
+fn dropping_the_runtime_does_not_end_the_process() {
     let said = last_words();
     for _ in 0..40 {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        // A node that something still holds, as a call that is being answered does.
+        // Keep a reference to the node, as a request in flight would.
         let held = Arc::new(runtime.block_on(Node::new()));
         for key in 0..8 {
             let busy = Arc::clone(&held);
@@ -547,7 +548,7 @@ async fn a_tick_brings_applied_time_to_now_and_many_share_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_idle_leader_writes_down_what_is_due() {
+async fn an_idle_leader_ticks_only_when_a_deadline_is_due() {
     let node = Node::new().await;
     node.consensus.propose(open_tenant()).await.unwrap();
     node.consensus.propose(leased(1, Some(100))).await.unwrap();
@@ -555,7 +556,7 @@ async fn an_idle_leader_writes_down_what_is_due() {
     wait_for(|| (node.consensus.records().figures().time >= due).then_some(())).await;
     assert!(node.consensus.records().due_by(Time(u64::MAX)).is_none_or(|next| next > due));
     let quiet = node.consensus.status().last_log;
-    // That nothing happens has no condition to wait for: two ticks' time, in which one would have shown.
+    // There is no event to wait for, so sleep for two tick intervals, in which a tick would have appeared.
     tokio::time::sleep(Duration::from_millis(2 * limits::TICK_MS + 200)).await;
     assert_eq!(node.consensus.status().last_log, quiet, "nothing is due, so nothing ticks");
 }
@@ -591,5 +592,5 @@ async fn wait_for<T>(found: impl Fn() -> Option<T>) -> T {
         }
     })
     .await
-    .expect("it comes to be")
+    .expect("the condition holds in time")
 }

@@ -2,11 +2,11 @@
 
 use semel_runtime::blocking_pool;
 
-/// Runs what blocks on the disk where that is allowed.
+/// Runs `job` on the blocking pool, and returns its result.
 pub(crate) async fn blocking<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> T {
     match blocking_pool::run(job).await {
         Ok(result) => result,
-        // The runtime ends and never began the job: whoever waits for it ends too.
+        // The runtime is shutting down and never started the job. It will drop this task too.
         Err(error) if error.is_cancelled() => std::future::pending().await,
         Err(error) => panic!("a disk task panicked: {error}"),
     }

@@ -1,5 +1,7 @@
-//! The bytes of everything that consensus keeps: entries and votes in the log, the membership in the store and in snapshots.
-//! See FORMAT.md. An unknown version or kind is an error that stops the node: what is not understood is never skipped.
+//! Binary encoding of Raft's persistent state: entries and votes in the log, and the membership in the store and in
+//! snapshots. See FORMAT.md.
+//!
+//! An unknown version or kind is an error that stops the node, because skipping an entry would make replicas diverge.
 
 pub(crate) mod message;
 pub(crate) mod transfer;
@@ -22,7 +24,7 @@ const KIND_BLANK: u8 = 1;
 const KIND_NORMAL: u8 = 2;
 const KIND_MEMBERSHIP: u8 = 3;
 
-/// Why bytes are not what consensus wrote.
+/// An error in decoding stored Raft state or a peer message.
 #[derive(Debug, thiserror::Error)]
 pub enum LogCodecError {
     /// Written by a newer release, or damaged.
@@ -40,35 +42,35 @@ pub enum LogCodecError {
         /// The kind byte found.
         found: u8,
     },
-    /// It ends too early.
+    /// The input is truncated.
     #[error("{what} ends {missing} bytes too early")]
     Short {
-        /// What was read.
+        /// The kind of value that was being decoded.
         what: &'static str,
-        /// How much is missing.
+        /// The number of missing bytes.
         missing: usize,
     },
     /// Bytes are left over.
     #[error("{bytes} trailing bytes after {what}")]
     Trailing {
-        /// What was read.
+        /// The kind of value that was being decoded.
         what: &'static str,
-        /// How many.
+        /// The number of extra bytes.
         bytes: usize,
     },
-    /// A value that is never written.
+    /// A field has a value that no encoder writes.
     #[error("{what} contains an invalid value")]
     Value {
-        /// What was read.
+        /// The kind of value that was being decoded.
         what: &'static str,
     },
-    /// The commands of an entry.
+    /// The commands in an entry can't be decoded.
     #[error("the commands of an entry cannot be read")]
     Commands(#[from] semel_records::codec::CodecError),
 }
 
 impl LogCodecError {
-    /// Whether a newer release wrote it, as far as can be told.
+    /// Whether the error suggests that a newer release wrote the bytes.
     pub(crate) fn is_of_newer_release(&self) -> bool {
         match self {
             LogCodecError::Version { .. } | LogCodecError::Kind { .. } => true,
@@ -78,14 +80,14 @@ impl LogCodecError {
     }
 }
 
-/// An entry as it stands in the log beside its index and term.
+/// Encodes an entry, without its index and term, which the log's frame holds.
 pub(crate) fn encode_entry(entry: &LogEntry) -> Bytes {
     let mut bytes = Vec::with_capacity(entry_room(entry));
     put_entry(&mut bytes, entry);
     bytes.into()
 }
 
-/// What an encoded entry takes at most, but for a membership of many.
+/// The buffer capacity for an encoded entry. Only a large membership can exceed it.
 fn entry_room(entry: &LogEntry) -> usize {
     10 + match &entry.payload {
         Payload::Blank => 0,
@@ -109,7 +111,7 @@ fn put_entry(bytes: &mut Vec<u8>, entry: &LogEntry) {
     }
 }
 
-/// The entry that stands in the log at `index`, written in `term`.
+/// Decodes the entry that the log holds at `index` and `term`.
 pub(crate) fn decode_entry(index: u64, term: u64, bytes: &Bytes) -> Result<LogEntry, LogCodecError> {
     let mut reader = Reader::new("a log entry", bytes)?;
     let kind = reader.u8()?;
@@ -124,7 +126,7 @@ pub(crate) fn decode_entry(index: u64, term: u64, bytes: &Bytes) -> Result<LogEn
     Ok(LogEntry { log_id, payload })
 }
 
-/// A vote.
+/// Encodes a vote.
 pub(crate) fn encode_vote(vote: &Vote) -> Bytes {
     let mut bytes = vec![FORMAT_VERSION];
     put_u64(&mut bytes, vote.leader_id.term);
@@ -133,7 +135,7 @@ pub(crate) fn encode_vote(vote: &Vote) -> Bytes {
     bytes.into()
 }
 
-/// The vote of these bytes.
+/// Decodes a vote.
 pub(crate) fn decode_vote(bytes: &[u8]) -> Result<Vote, LogCodecError> {
     let mut reader = Reader::new("a vote", bytes)?;
     let leader_id = LeaderId { term: reader.u64()?, node_id: reader.u64()? };
@@ -142,14 +144,14 @@ pub(crate) fn decode_vote(bytes: &[u8]) -> Result<Vote, LogCodecError> {
     Ok(Vote { leader_id, committed })
 }
 
-/// A log id.
+/// Encodes a log id.
 pub(crate) fn encode_log_id(id: &LogId) -> Bytes {
     let mut bytes = vec![FORMAT_VERSION];
     put_log_id(&mut bytes, id);
     bytes.into()
 }
 
-/// The log id of these bytes.
+/// Decodes a log id.
 pub(crate) fn decode_log_id(bytes: &[u8]) -> Result<LogId, LogCodecError> {
     let mut reader = Reader::new("a log id", bytes)?;
     let id = reader.log_id()?;
@@ -157,7 +159,7 @@ pub(crate) fn decode_log_id(bytes: &[u8]) -> Result<LogId, LogCodecError> {
     Ok(id)
 }
 
-/// The last membership, with the log id of the entry that it came in.
+/// Encodes a membership together with the log id of the entry that set it.
 pub(crate) fn encode_stored_membership(stored: &StoredMembership) -> Bytes {
     let mut bytes = vec![FORMAT_VERSION, u8::from(stored.log_id().is_some())];
     if let Some(id) = stored.log_id() {
@@ -167,7 +169,7 @@ pub(crate) fn encode_stored_membership(stored: &StoredMembership) -> Bytes {
     bytes.into()
 }
 
-/// The membership of these bytes.
+/// Decodes a membership and its log id.
 pub(crate) fn decode_stored_membership(bytes: &[u8]) -> Result<StoredMembership, LogCodecError> {
     let mut reader = Reader::new("a membership", bytes)?;
     let id = if reader.flag()? { Some(reader.log_id()?) } else { None };
@@ -176,14 +178,14 @@ pub(crate) fn decode_stored_membership(bytes: &[u8]) -> Result<StoredMembership,
     Ok(StoredMembership::new(id, membership))
 }
 
-/// A member.
+/// Encodes a member's addresses and disk id.
 pub(crate) fn encode_member(member: &Member) -> Bytes {
     let mut bytes = vec![FORMAT_VERSION];
     put_member(&mut bytes, member);
     bytes.into()
 }
 
-/// The member of these bytes.
+/// Decodes a member's addresses and disk id.
 pub(crate) fn decode_member(bytes: &[u8]) -> Result<Member, LogCodecError> {
     let mut reader = Reader::new("a member", bytes)?;
     let member = reader.member()?;
@@ -231,7 +233,7 @@ fn put_membership(bytes: &mut Vec<u8>, membership: &Membership) {
     }
 }
 
-/// Reads what was written above, in order, behind its version.
+/// A cursor that decodes fields in order. `new` first checks the version byte.
 struct Reader<'a> {
     what: &'static str,
     bytes: &'a [u8],
@@ -246,12 +248,12 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Of what has no version of its own.
+    /// A reader for a value that has no version byte.
     fn bare(what: &'static str, bytes: &'a [u8]) -> Self {
         Self { what, bytes }
     }
 
-    /// What is wrong with a value that is never written.
+    /// The error for an invalid field.
     fn wrong(&self) -> LogCodecError {
         LogCodecError::Value { what: self.what }
     }
@@ -339,7 +341,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// What a node has acknowledged, as the log keeps it.
+/// Encodes what a node has acknowledged as a peer mark, the record in which the write-ahead log stores it.
 pub(crate) fn mark(End { node_id, disk_id }: End, acknowledged: Acknowledged) -> PeerMark {
     let log = acknowledged.log.map(|id| (id.index, id.leader_id.term));
     PeerMark { node_id, disk_id, vote: acknowledged.encode(), log }

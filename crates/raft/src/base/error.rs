@@ -1,4 +1,4 @@
-//! Why a node could not start, form a cluster or restore a backup.
+//! Errors from starting a node, bootstrapping a cluster and restoring a backup.
 
 use std::io;
 
@@ -16,7 +16,7 @@ use semel_storage::{
 
 use super::{long_stop::Unconfirmed, types::POSITION_BITS};
 
-/// Why a node can't take part.
+/// Why a node can't start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The log can't be opened.
@@ -34,7 +34,7 @@ pub enum StartError {
              {found}'s configuration or a different directory"
     )]
     Node {
-        /// The node whose it is.
+        /// The node that owns the directory.
         found: NodeId,
         /// This node.
         expected: NodeId,
@@ -45,7 +45,7 @@ pub enum StartError {
          `store/` to rebuild it"
     )]
     ForeignStore,
-    /// The store remembers what the log does not.
+    /// The store has applied entries that are missing from the log.
     #[error(
         "the log has lost acknowledged entries: the store is at entry {applied}, the log ends \
              at {last} and no valid snapshot covers the gap; this node must not serve. Restore a \
@@ -70,16 +70,16 @@ pub enum StartError {
     /// The disk failed.
     #[error("the data directory can't be used")]
     Disk(#[from] DiskError),
-    /// What a broken-off restore has left can't be cleared away.
+    /// The leftovers of an interrupted restore can't be removed.
     #[error("could not remove the files of an interrupted restore from the data directory")]
     Restore(#[from] RestoreError),
-    /// Something kept by consensus can't be read.
+    /// Stored Raft state can't be read.
     #[error("could not read the saved consensus state")]
     Kept(#[source] io::Error),
-    /// The consensus core refuses to start.
+    /// openraft failed to start.
     #[error("consensus can't start: {reason}")]
     Core {
-        /// What it said.
+        /// openraft's error message.
         reason: String,
     },
 }
@@ -90,7 +90,8 @@ impl StartError {
         error.downcast().map_or_else(Self::Kept, Self::Wal)
     }
 
-    /// Whether the disk has lost or changed what was written: what members can heal.
+    /// Whether the disk has lost or corrupted data. A cluster member can recover from that by being rebuilt from the
+    /// leader.
     pub(crate) fn is_damage(&self) -> bool {
         match self {
             StartError::Wal(error) => matches!(error, WalError::Damaged(_)) && !error.is_of_newer_version(),
@@ -109,48 +110,48 @@ impl From<EngineError> for StartError {
 /// Why the cluster could not be formed.
 #[derive(Debug, thiserror::Error)]
 pub enum FormError {
-    /// It was formed before, with other members.
+    /// The cluster already exists, with different members.
     #[error("the cluster is already initialized with different members or addresses")]
     OtherMembers,
-    /// This node is none of the members.
+    /// This node is not one of the listed members.
     #[error("this is node {node_id}, which is not among the members")]
     NotNamed {
         /// This node.
         node_id: NodeId,
     },
-    /// More members than a cluster has.
+    /// The list exceeds the limit on members.
     #[error("{members} members exceed the cluster's limit of {}", limits::MEMBERS_MAX)]
     TooMany {
-        /// How many.
+        /// The number of listed members.
         members: usize,
     },
-    /// A member knows this node by another disk.
+    /// The cluster lists this node with a different disk id.
     #[error("this node is a cluster member, but its original disk is missing; run `semel cluster replace`")]
     WaitingForReplace,
-    /// A named node can't be asked.
+    /// A listed node is unreachable.
     #[error("node {node_id} can't be reached: {reason}")]
     Unreachable {
         /// The node.
         node_id: NodeId,
-        /// Why.
+        /// The cause.
         reason: String,
     },
-    /// A named node is in a cluster, or promised to one.
+    /// A listed node belongs to another cluster, or is reserved for one.
     #[error("node {node_id} belongs to another cluster or is joining one")]
     Elsewhere {
         /// The node.
         node_id: NodeId,
     },
-    /// A named node does not promise itself.
+    /// A listed node refused the join reservation.
     #[error("{reason}")]
     Unwilling {
-        /// What it said.
+        /// The node's reason.
         reason: String,
     },
-    /// The node could not be started in it.
+    /// This node failed to start in the new cluster.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// Its first command was refused.
+    /// The cluster's first command was refused.
     #[error("the cluster's first command was refused")]
     Refused(#[source] Refusal),
     /// The backup can't be restored here.
@@ -159,18 +160,18 @@ pub enum FormError {
     /// The membership could not be logged.
     #[error("the first membership could not be logged: {reason}")]
     Membership {
-        /// What the core said.
+        /// openraft's error message.
         reason: String,
     },
 }
 
-/// Why a backup can't become a node's state.
+/// Why a backup can't be restored.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The directory is a node's already.
+    /// The data directory already holds a node's data.
     #[error("the data directory is already in use; restore into an empty one")]
     Occupied,
-    /// The state was never formed.
+    /// The backup is of a cluster that was never initialized.
     #[error("the backup does not contain an initialized cluster")]
     Unformed,
     /// The clock is behind.
@@ -182,17 +183,17 @@ pub enum RestoreError {
         Time(least.0.div_ceil(1 << POSITION_BITS)).text()
     )]
     ClockBehind {
-        /// The time it shows.
+        /// The time that the clock shows.
         at: Time,
-        /// The position that it makes.
+        /// The first position derived from that time.
         first_position: Position,
-        /// The lowest position there may be.
+        /// The lowest first position that would be safe.
         least: Position,
     },
     /// The backup is old, or the clock is ahead.
     #[error("{0}. If they are right, restore with --confirm-time {time}", time = .0.time_text())]
     TimeUnconfirmed(Unconfirmed),
-    /// Nothing is missing only where nothing could be written any more.
+    /// The operator stated that no writes were lost, which only a final backup can guarantee.
     #[error("the backup was not made with --final, so it may be missing operations and a gap cannot be ruled out")]
     NotFinal,
     /// The gap ends before the backup.
@@ -204,10 +205,10 @@ pub enum RestoreError {
     /// The disk failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The log can't be made.
+    /// The log can't be created.
     #[error("could not create the log")]
     Wal(#[from] WalError),
-    /// The snapshot can't be made.
+    /// The snapshot can't be created.
     #[error("could not create the snapshot")]
     Snapshot(#[from] SnapshotError),
 }

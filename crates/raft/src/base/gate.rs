@@ -1,8 +1,12 @@
-//! Refuses claims for reasons that are not in the replicated state: what the backup shows, or a drain.
+//! Admission gate for claims. It refuses them for reasons outside the replicated state: something that the backup
+//! shows, or a drain before a final backup.
 //!
-//! A node with a continuous backup waits until somebody has *accounted* for that backup: it has read it, and repaired
-//! what the cluster lacks. That is the node itself, a member that has stayed up, or an operator who overrides the wait.
-//! Members tell each other the highest position at which that was done, and a wait ends once that reaches its own.
+//! If every node restarts from an old disk, only the continuous backup can show that writes were lost. So a node with a
+//! backup refuses claims until the backup is *accounted for*: someone has read it, and repaired whatever the cluster
+//! lacks. That can be the node itself, a member that stayed up, or an operator who overrides the wait.
+//!
+//! Members report the highest position at which the backup was accounted for, and a node's wait ends once that reaches
+//! the position that it is waiting for.
 
 use std::{sync::OnceLock, time::Duration};
 
@@ -24,14 +28,15 @@ const PAUSE: Duration = Duration::from_secs(5);
 /// How long a command waits for the start-up check before it is refused.
 const CHECK_WAIT: Duration = Duration::from_secs(1);
 
-/// What a node waits for.
+/// Why the gate is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// The first reading of the backup.
+    /// The backup has not been read since start-up.
     Check,
-    /// The start of a quarantine for writes that the backup has and the cluster lacks. Nobody can override this.
+    /// The backup has writes that the cluster lacks, and the quarantine for them has not begun. No operator can
+    /// override this.
     Quarantine,
-    /// The repeat of those writes' cancellations and stops, which were found at this position.
+    /// Lost writes were found at this position, and the cancellations and stops among them have not been repeated yet.
     Repair(Position),
 }
 
@@ -60,7 +65,8 @@ impl Reasons {
         self.wait.filter(|wait| !wait.is_over(self.accounted))
     }
 
-    /// An inactive cluster's check never ends, and one that has failed may not.
+    /// Whether a command should wait briefly for the start-up check. That is pointless if the cluster is inactive or
+    /// the check has failed, because it may then never finish.
     fn awaits_check(&self) -> bool {
         self.wait() == Some(Wait::Check) && self.inactive.is_none() && self.failure.is_none()
     }
@@ -79,7 +85,8 @@ impl Gate {
         command.concerns_effect()
     }
 
-    /// Sets the digest of the backup URL at which the lineage's active cluster is decided.
+    /// Sets the digest of the backup URL. That backup records which cluster of the lineage (the original cluster and
+    /// its restores) is active.
     pub fn set_backup(&self, digest: [u8; 16]) {
         self.backup.get_or_init(|| digest);
     }
@@ -98,17 +105,17 @@ impl Gate {
         self.reasons.send_modify(|reasons| reasons.wait = Some(wait));
     }
 
-    /// What the node waits for.
+    /// Why the gate is closed, if it is waiting for something.
     pub fn wait(&self) -> Option<Wait> {
         self.reasons.borrow().wait()
     }
 
-    /// Notes why the backup could not be checked, or that it could.
+    /// Records why the backup check failed, or `None` after a success.
     pub fn set_failure(&self, failure: Option<String>) {
         self.reasons.send_modify(|reasons| reasons.failure = failure);
     }
 
-    /// Notes that somebody has accounted for the backup at this position.
+    /// Records that the backup was accounted for at this position.
     pub fn account(&self, position: Position) {
         self.reasons.send_if_modified(|reasons| {
             let before = reasons.accounted;
@@ -117,12 +124,12 @@ impl Gate {
         });
     }
 
-    /// The highest such position that this node knows of.
+    /// The highest position at which the backup is known to have been accounted for.
     pub fn accounted(&self) -> Option<Position> {
         self.reasons.borrow().accounted
     }
 
-    /// Closed while another cluster of the lineage is active.
+    /// Marks this cluster as inactive, which closes the gate, while another cluster of its lineage is active.
     pub fn set_inactive(&self, inactive: Option<Inactive>) {
         self.reasons.send_modify(|reasons| reasons.inactive = inactive);
     }
@@ -141,7 +148,7 @@ impl Gate {
         reasons.wait().is_none() && reasons.inactive.is_none() && reasons.paused_until.is_none()
     }
 
-    /// Whether a restored cluster is a copy, or may turn out to be one.
+    /// Whether this restored cluster is a copy of one that still runs, or the check has not ruled that out yet.
     pub(crate) fn may_be_copy(&self) -> bool {
         let reasons = self.reasons.borrow();
         reasons.inactive.map_or(reasons.wait() == Some(Wait::Check), |inactive| inactive.is_copy)
@@ -167,7 +174,8 @@ impl Gate {
         }
     }
 
-    /// A pause does not count, because owners must still reach the node.
+    /// Refuses if the gate is closed. A drain's pause doesn't count, because the owners of running claims must still
+    /// reach the node.
     pub(crate) fn check_ready(&self, cluster_id: ClusterId) -> Result<(), Refusal> {
         self.check_active(cluster_id)?;
         let reasons = self.reasons.borrow();
@@ -200,11 +208,11 @@ impl Gate {
     pub(crate) fn admit(&self, cluster_id: ClusterId, command: &Logged) -> Result<(), Refusal> {
         let is_repairing = matches!(self.wait(), Some(Wait::Repair(_)));
         match is_repairing.then(|| command.command()) {
-            // An operator repeats by hand what the backup doesn't yield.
+            // Let an operator repeat by hand the cancellations and stops that can't be read from the backup.
             Some(Command::Cancel(..) | Command::Steer(_, Steering::Stop)) => {
                 return self.check_active(cluster_id);
             }
-            // A node that starts after the quarantine has ended repairs nothing.
+            // The quarantine must not end before the repair, because a node that starts afterwards would skip it.
             Some(Command::QuarantineEnded(_)) => self.check_ready(cluster_id)?,
             _ if command.concerns_effect() => self.check_ready(cluster_id)?,
             _ => {}

@@ -1,4 +1,5 @@
-//! The file `inactive` in a data directory: it keeps a superseded cluster stopped while its backup is unreachable.
+//! The `inactive` marker file in a data directory. It keeps a superseded cluster from serving, even if its backup is
+//! unreachable.
 
 use std::{fmt, fs, io, io::Write, path::Path};
 
@@ -13,7 +14,7 @@ const FILE_BYTES_MAX: u64 = 256;
 pub struct Inactive {
     /// The cluster that must not serve.
     pub cluster_id: ClusterId,
-    /// The one that does.
+    /// The active cluster.
     pub active: ClusterId,
     /// Whether it was restored while the active one ran. Otherwise it was superseded.
     pub is_copy: bool,

@@ -1,8 +1,8 @@
-//! Decides when a stop needs an operator's confirmation.
+//! Long-stop guard: decides when the downtime of a whole cluster (a *stop*) needs an operator's confirmation.
 //!
-//! Only the wall clocks say how long a cluster was stopped. A wrong answer lets no key run again, because a stop counts
-//! toward no such deadline (R94). But cluster time never goes back, and results are deleted by it. So a cluster that
-//! starts with its clocks a year ahead must not follow them unasked.
+//! Only the wall clocks can tell how long a cluster was stopped. If they are wrong, no key runs again, because a stop
+//! doesn't count toward the deadlines that allow that (R94). But cluster time never goes back, and results are deleted
+//! by it. So a cluster that starts with its clocks a year ahead must not follow them without confirmation.
 
 use std::fmt;
 
@@ -16,10 +16,11 @@ const STOP_MS_MAX: u64 = 3 * DAY_MS;
 /// How far a confirmed time may be from the clocks, ms.
 const CONFIRMED_MS_MAX: u64 = 15 * MINUTE_MS;
 
-/// The length of the stop if cluster time moves from the `measured` time to what the clocks have `shown`, ms.
+/// Returns the length of the stop in ms, if cluster time moves from the `measured` time to the time `shown` by the wall
+/// clocks.
 ///
 /// # Errors
-/// If that needs a confirmation.
+/// If the stop is long enough to need a confirmation.
 pub(crate) fn check(measured: Time, shown: Time) -> Result<u64, Unconfirmed> {
     let stop_ms = shown.since_ms(measured);
     let limit_ms = if planted!(NightAsks) { DAY_MS / 24 } else { STOP_MS_MAX };
@@ -63,7 +64,7 @@ mod tests {
     const START: Time = Time(1_800_000_000_000);
 
     #[test]
-    fn only_a_stop_of_over_three_days_asks() {
+    fn only_a_stop_of_over_three_days_needs_confirmation() {
         assert_eq!(check(START.plus_ms(1), START), Ok(0));
         assert_eq!(check(START, START.plus_ms(3 * DAY_MS)), Ok(3 * DAY_MS));
         assert!(check(START, START.plus_ms(3 * DAY_MS + 1)).is_err());

@@ -1,4 +1,4 @@
-//! Where a node runs, and how much it is preferred as the leader.
+//! Leader placement: a node's zone, and its priority as the leader.
 
 use std::time::Duration;
 
@@ -14,12 +14,12 @@ const ZONE_BYTES_MAX: usize = 63;
 pub struct Placement {
     /// Its failure domain.
     pub zone: Option<String>,
-    /// Best first.
+    /// The zones in which the leader should run, best first.
     pub leader_zones: Vec<String>,
 }
 
 impl Placement {
-    /// Most entries of `leader_zones`.
+    /// The maximum length of `leader_zones`.
     pub const LEADER_ZONES_MAX: usize = limits::MEMBERS_MAX;
 
     /// Trims a zone's name and makes it lower case.
@@ -44,7 +44,7 @@ impl Placement {
     }
 }
 
-/// What this node contributes to the choice of a leader.
+/// This node's inputs to leader placement.
 #[derive(Default)]
 pub(crate) struct Candidacy {
     pub placement: Placement,

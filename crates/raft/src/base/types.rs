@@ -1,4 +1,4 @@
-//! The types that the consensus core is built over. None of them leaves this crate.
+//! The type configuration for openraft. None of openraft's types are exposed outside this crate.
 
 use std::{fmt, sync::Arc};
 
@@ -11,10 +11,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
 use crate::base::codec;
 
-/// Bits of a position below the milliseconds of a restore.
+/// A restored cluster's first position is the restore time in ms, shifted left by this many bits.
 pub const POSITION_BITS: u32 = 20;
 
-/// The types of the consensus core.
+/// openraft's type parameters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Types;
 
@@ -57,27 +57,27 @@ pub(crate) fn log_id(term: u64, node: NodeId, index: u64) -> LogId {
     LogId::new(LeaderId { term, node_id: node }, index)
 }
 
-/// What stands in the log: the commands of many callers as one entry, and its encoding, which is made once.
+/// The payload of a normal log entry: a batch of commands, together with its encoding so that it is encoded only once.
 #[derive(Clone)]
 pub(crate) struct Proposal {
-    /// The entry, until it is applied.
+    /// The decoded entry. It is taken out when it is applied.
     entry: Arc<Mutex<Option<Entry>>>,
-    /// The same in bytes.
+    /// The encoded entry.
     pub bytes: Bytes,
 }
 
 impl Proposal {
-    /// A proposal of this entry.
+    /// Encodes `entry`.
     pub(crate) fn new(entry: Entry) -> Self {
         Self::encoded(semel_records::codec::encode(&entry), entry)
     }
 
-    /// The same, where its bytes are at hand.
+    /// Pairs an entry with its existing encoding.
     pub(crate) fn encoded(bytes: Bytes, entry: Entry) -> Self {
         Self { entry: Arc::new(Mutex::new(Some(entry))), bytes }
     }
 
-    /// Stands in for a proposal that the state machine reads from the log when its turn comes.
+    /// A placeholder. The state machine reads the real proposal from the log just before applying it.
     pub(crate) fn deferred() -> Self {
         Self { entry: Arc::default(), bytes: Bytes::new() }
     }
@@ -86,16 +86,17 @@ impl Proposal {
         self.bytes.is_empty()
     }
 
-    /// The proposal that these bytes are.
+    /// Decodes a proposal.
     pub(crate) fn decode(bytes: Bytes) -> Result<Self, semel_records::codec::CodecError> {
         semel_records::codec::decode(&bytes).map(|entry| Self::encoded(bytes, entry))
     }
 
-    /// The entry, to be applied. Only its bytes stay, for members that are behind: so its many small parts are freed while the
-    /// processor's caches have them, and are the next to be used.
+    /// Takes the decoded entry, to apply it. Only the bytes remain, for replication to lagging members. The entry's
+    /// many small allocations are thus freed while they are still in the CPU cache, and the allocator reuses them
+    /// first.
     pub(crate) fn take_entry(&self) -> Entry {
         let entry = self.entry.lock().take();
-        entry.unwrap_or_else(|| semel_records::codec::decode(&self.bytes).expect("they are the bytes of an entry"))
+        entry.unwrap_or_else(|| semel_records::codec::decode(&self.bytes).expect("a proposal holds a valid encoding"))
     }
 }
 
@@ -117,7 +118,7 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// The answers of one entry, a command's each. Empty for entries without commands.
+/// The results of an entry, one per command.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Answers(pub Vec<Applied>);
 
@@ -127,18 +128,18 @@ impl fmt::Display for Answers {
     }
 }
 
-/// A member of the cluster, as every member knows it: where it is reached, and which disk votes for it.
+/// A member's entry in the Raft membership: its addresses and its disk id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
     /// Where other members reach it.
     pub peer_addr: String,
     /// Where clients reach it.
     pub client_addr: String,
-    /// Its disk: another disk under the same node id is not this member.
+    /// Identifies this copy of the node's data. A node with the same id but another disk id is not this member.
     pub disk_id: DiskId,
 }
 
-/// Sends the outcome of a proposal to whoever waits for it, in the thread that applied it.
+/// A callback that delivers a proposal's result to its callers, on the thread that applied it.
 pub(crate) struct OnDone<T>(pub Box<dyn FnOnce(T) + Send>);
 
 impl<T: Send + 'static> openraft::raft::responder::Responder<Types, T> for OnDone<T> {
@@ -147,7 +148,7 @@ impl<T: Send + 'static> openraft::raft::responder::Responder<Types, T> for OnDon
     }
 }
 
-// The consensus core demands these of its types; the encodings are those of the codec, so that there is only one.
+// openraft requires serde. These impls delegate to `codec`, so that there is only one encoding.
 
 impl Serialize for Member {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -165,7 +166,7 @@ impl<'de> Deserialize<'de> for Member {
 /// The digest of a node's token file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StaticTokens {
-    /// Of all entries together.
+    /// A digest over all of the file's entries.
     pub digest: String,
     /// Whether one of the tokens is known to be random, so that no guess can be checked against the digest.
     pub is_unguessable: bool,

@@ -1,8 +1,9 @@
-//! Changes of member addresses.
+//! Address updates for members that move to another host and keep their disks.
 //!
-//! There may be no quorum at the old addresses, so a change can't begin in the log. The node that is asked checks the new
-//! addresses and sends them to all members, which use them for a limited time. That lets them elect a leader, which commits
-//! the change. Every message names the receiver's disk, so a wrong address can't make another node count as the member.
+//! There may be no quorum at the old addresses, so the change can't start with a log entry. Instead, the node that
+//! receives the request checks the new addresses and sends them to all members, which use them for a limited time. That
+//! lets them elect a leader, which commits the change. Every message names the receiver's disk id, so a wrong address
+//! can't make another node count as the member.
 
 use std::{collections::BTreeMap, sync::Weak, time::Duration};
 
@@ -27,7 +28,7 @@ use crate::{
     storage::state_machine::stored_membership,
 };
 
-/// How long an uncommitted address is used. The node that was asked repeats it while it waits.
+/// How long an uncommitted address is used. The node that received the request resends it until it is committed.
 const MOVE_TTL: Duration = Duration::from_secs(10);
 
 /// Members at their new addresses, each with the time at which that expires.
@@ -102,7 +103,8 @@ impl Shared {
             .ok_or_else(|| wrong_state(format!("node {node_id} is not a member")))?;
         let to = End { node_id: *node_id, disk_id: member.disk_id };
         let (cluster_id, from, hello) = self.hello(*node_id);
-        // No disk is named: a node of another cluster would take that as a claim on it.
+        // Leave out the disk id. Otherwise a node of another cluster would conclude that this cluster lists it as a
+        // member.
         let client = self.peers.book.probe(cluster_id, from, End { node_id: *node_id, ..End::default() }, peer_addr);
         match client.hello(hello.encode()).await {
             Ok((envelope, _)) if envelope.cluster_id == cluster_id && envelope.from == to => Ok(()),
@@ -126,7 +128,7 @@ impl Shared {
         }
     }
 
-    /// Uses these addresses from now on, ahead of the log.
+    /// Starts using these addresses before they are committed.
     pub(crate) fn begin_moves(&self, membership: &StoredMembership, moved: &[Founder]) {
         for Founder { node_id, peer_addr, client_addr } in moved.iter().cloned() {
             if let Some(&Member { disk_id, .. }) = membership.membership().get_node(&node_id) {
@@ -137,7 +139,7 @@ impl Shared {
         self.update_routes();
     }
 
-    /// The members, at the addresses that they should have.
+    /// The members, with any pending address updates applied.
     fn with_moves(&self, membership: &StoredMembership) -> BTreeMap<NodeId, Member> {
         let mut moves = self.moves.lock();
         moves.retain(|_, (_, expires)| *expires > Instant::now());

@@ -1,4 +1,4 @@
-//! The node's access to the claim gate, and what opens it after lost writes.
+//! The node's API to the claim [`Gate`], including the calls that reopen it after lost writes.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::{
     pipeline::propose::wrong_state,
 };
 
-/// Each has a few names of 32 bytes, so a command stays far below the limit of an entry.
+/// A revocation holds a few 32-byte names, so this many keep a command far below the size limit of an entry.
 const REVOCATIONS_PER_COMMAND: usize = 128;
 
 impl Consensus {
@@ -28,13 +28,15 @@ impl Consensus {
         &self.shared.peers.gate
     }
 
-    /// Refuses with the reason why the gate is closed, or why the state grants no claim.
+    /// Returns an error if the gate is closed, or if the replicated state refuses claims because revocations are
+    /// missing.
     pub fn check_gate(&self) -> Result<(), Refusal> {
         self.gate().check_ready(self.running()?.identity.cluster_id)?;
         revocation::check_none_missing(&*self.shared.records.read())
     }
 
-    /// Repeats what a lost history has revoked. What this cluster has done from position `floor` on came after the loss.
+    /// Proposes again the revocations (cancellations and stops) among lost writes. Positions from `floor` on were
+    /// assigned after the loss.
     pub async fn repeat_revocations(&self, floor: Position, all: &[Revocation]) -> Result<(), Refusal> {
         for batch in all.chunks(REVOCATIONS_PER_COMMAND) {
             let repeated = RevocationsRepeated { floor, all: batch.to_vec() };
@@ -43,7 +45,7 @@ impl Consensus {
         Ok(())
     }
 
-    /// Ends the wait for the backup, and for revocations that are missing. Returns the reason that claims had to wait.
+    /// Overrides the wait for the backup and for missing revocations. Returns the reason why claims were waiting.
     pub async fn resume_claims(&self, actor: &str) -> Result<String, Refusal> {
         self.read_barrier().await?;
         self.gate().check_active(self.running()?.identity.cluster_id)?;
@@ -63,12 +65,14 @@ impl Consensus {
         Ok(reason)
     }
 
-    /// Refuses while this cluster may be a copy. Clients follow a restore at its first successful answer, even a read.
+    /// Refuses while this restored cluster may be a copy of one that still runs. That applies to reads too, because a
+    /// client switches to a restored cluster at its first successful response.
     pub async fn check_followable(&self) -> Result<(), Refusal> {
         if !self.gate().may_be_copy() || !self.shared.is_restored() {
             return Ok(());
         }
-        // The check needs a barrier too, and only the barrier's error says what keeps it from passing.
+        // The backup check needs a read barrier. Try one here, because only its error explains what is blocking the
+        // check.
         if self.gate().is_checking() {
             Box::pin(self.read_barrier()).await?;
         }
@@ -81,7 +85,7 @@ impl Consensus {
         self.running().is_ok_and(|running| self.gate().check_active(running.identity.cluster_id).is_err())
     }
 
-    /// Has the leader refuse claims for a few seconds. Returns once all earlier ones are applied here.
+    /// Asks the leader to refuse claims for a few seconds. Returns once all earlier ones are applied here.
     pub async fn pause_claims(&self) -> Result<(), Refusal> {
         self.require_level().await?;
         let running = self.running()?;

@@ -1,13 +1,14 @@
-//! How a cluster comes to be: every named node promises itself to it, this node begins the log, and the first command is
-//! applied.
+//! Cluster bootstrap. Every listed node grants a join reservation (a *promise*), this node creates the log with the
+//! first membership, and the cluster's first command is applied.
 //!
 //! # Invariants
 //!
-//! - I1. Nothing is written anywhere before every named node has answered and is free, or has promised itself to this very
-//!   cluster.
-//! - I2. Promises are collected in the order of the node ids, so that of two inits at once the second finds the first
+//! - I1. Nothing is written on any node until every listed node has responded, and is either free or reserved for this
+//!   same cluster.
+//! - I2. Promises are collected in order of node id. So if two inits race for the same nodes, the loser finds the first
 //!   node taken, and has written nothing.
-//! - I3. A node is bound by its promise until whoever collected it takes it back; that happens only before the log is begun.
+//! - I3. A promise binds its node until the node that collected it withdraws it, which happens only before the log is
+//!   created.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -42,7 +43,7 @@ use crate::{
     transport::peer::member::MemberClient,
 };
 
-/// What a cluster is called, and what it is formed of.
+/// The ids and founding members of a new cluster.
 pub(crate) struct Plan {
     pub lineage_id: LineageId,
     pub cluster_id: ClusterId,
@@ -61,21 +62,22 @@ impl Plan {
 }
 
 impl Consensus {
-    /// Forms a cluster of these members, of which this node is one, and has `init` applied as its first command. Where the
-    /// same set was named before, what broke off is finished under the ids that were drawn then, and what is formed stays
-    /// as it is.
+    /// Bootstraps a cluster of `members`, which must include this node, and applies `init` as its first command.
+    ///
+    /// The call is idempotent. With the same members, it finishes an interrupted bootstrap under that attempt's ids,
+    /// and leaves an existing cluster unchanged.
     ///
     /// # Errors
-    /// Nothing is written anywhere where this node is not among the members, or one of them can't be reached, is another
-    /// node, is in another cluster or promised to one; what kept the node from starting.
+    /// If this node is not among the members, or a member is unreachable, has another node id, or belongs to or is
+    /// reserved for another cluster. Nothing has been written in those cases. Also any error from starting this node.
     pub async fn init(&self, members: BTreeMap<NodeId, Addresses>, init: Init) -> Result<Bootstrapped, FormError> {
         let ids = (init.lineage_id, init.cluster_id);
         let first = |(lineage_id, cluster_id)| Ok(Command::Init(&Init { lineage_id, cluster_id, ..init }).into());
         self.init_by(members, ids, first).await
     }
 
-    /// As [`Consensus::init`], with a first command that is made once it is known under which ids the cluster is formed.
-    /// `ids` are those of a new one.
+    /// Like [`Consensus::init`], but `first` builds the first command once the cluster's ids are known. `ids` are used
+    /// unless an interrupted attempt has already chosen others.
     ///
     /// # Errors
     /// As [`Consensus::init`], and those of `first`.
@@ -102,7 +104,7 @@ impl Consensus {
         }
         let is_begun = |rejoining: &Rejoining| rejoining.has_no_membership();
         if shared.standing.lock().rejoining.as_ref().is_some_and(is_begun) {
-            // Once the others have vouched for it, the same call goes on where the earlier one broke off.
+            // After the rejoin check has passed, repeating this call resumes the interrupted bootstrap.
             let refusal = unavailable("this node has restarted and is waiting for a quorum to confirm its log");
             return Err(FormError::Refused(refusal));
         }
@@ -156,7 +158,7 @@ impl Consensus {
         self.init(BTreeMap::from([(self.shared.options.node_id, addresses)]), init).await
     }
 
-    /// Goes on with a cluster whose log this node has begun, or is in.
+    /// Finishes the bootstrap of a cluster for which this node already has a log.
     async fn finish(
         &self,
         running: &Arc<Running>,
@@ -170,7 +172,7 @@ impl Consensus {
             let named = match named {
                 Some(named) => named,
                 None => {
-                    // What the log holds is known once it is applied, which takes a while after a start.
+                    // The membership is reliable only once the log is applied, which takes a while after a start.
                     self.read_barrier().await.map_err(FormError::Refused)?;
                     let member = |(node_id, member): (NodeId, Member)| Founder {
                         node_id,
@@ -184,7 +186,7 @@ impl Consensus {
                 return Err(FormError::OtherMembers);
             }
         } else {
-            // The process ended between the log's beginning and its first entry.
+            // The process died after creating the log, but before writing its first entry.
             if named.is_some_and(|named| named != founders) {
                 return Err(FormError::OtherMembers);
             }
@@ -196,7 +198,8 @@ impl Consensus {
         self.have_first_command(running, first).await
     }
 
-    /// Has the first command applied, unless it is. Whoever leads meanwhile: it is the same command.
+    /// Proposes the cluster's first command, unless it is already applied. Retrying across a leader change is safe,
+    /// because the state machine rejects a duplicate.
     async fn have_first_command(
         &self,
         running: &Running,
@@ -241,13 +244,13 @@ pub(crate) fn joined(founders: &[Founder], disks: &BTreeMap<NodeId, DiskId>) -> 
     founders.iter().map(member).collect()
 }
 
-/// What is known of a cluster of these members.
+/// What the listed nodes report about an earlier bootstrap.
 pub(crate) enum Adopted {
-    /// It is formed.
+    /// The cluster already exists.
     Formed(ClusterId),
-    /// Some of them have promised themselves to one, and nothing says that they must not all.
+    /// Some nodes are reserved for this cluster, and none for another, so the bootstrap can resume under its ids.
     Promised(LineageId, ClusterId),
-    /// All are free.
+    /// No node is reserved.
     Free,
 }
 
@@ -258,7 +261,7 @@ impl Shared {
         self.peers.book.member(cluster_id, from, to, &founder.peer_addr)
     }
 
-    /// Asks every named node who it is (I1).
+    /// Polls every listed node for its identity and state (I1).
     pub(crate) async fn ask_founders(
         &self,
         founders: &[Founder],
@@ -303,7 +306,8 @@ impl Shared {
                     }
                     Adopted::Promised(..) | Adopted::Formed(_) => {}
                 },
-                // It has been contacted: whoever began the log goes on. This node has promised itself, or is not in it.
+                // That node already has a log. Accept it only if this node belongs to the same cluster. The node that
+                // created the log finishes the bootstrap.
                 NodeState::Active | NodeState::Rejoining if self.ends().0 == *cluster_id => {
                     adopted = Adopted::Formed(*cluster_id);
                 }
@@ -313,7 +317,7 @@ impl Shared {
         Ok(adopted)
     }
 
-    /// Has every named node promise itself (I2). Where one does not, those that did are given back (I3).
+    /// Collects a promise from every listed node (I2). If one refuses, withdraws those that this call obtained (I3).
     pub(crate) async fn collect_promises(self: &Arc<Self>, plan: &Plan) -> Result<BTreeMap<NodeId, DiskId>, FormError> {
         let at_most = Duration::from_millis(limits::PEER_PROMISE_MS);
         let mut disks = BTreeMap::new();
@@ -355,13 +359,14 @@ impl Shared {
         Ok(disks)
     }
 
-    /// Begins the log of the cluster that this node has promised itself to, and starts. The caller holds `forming`.
+    /// Creates the log for the cluster that this node is reserved for, and starts Raft. The caller must hold `forming`.
     async fn take_part(&self) -> Result<Arc<Running>, StartError> {
         if let Some(running) = self.running.load_full() {
             return Ok(running);
         }
         let promise = self.standing.lock().promise.clone();
-        let Promise { lineage_id, cluster_id, node_id, disk_id, .. } = promise.expect("a promise comes first");
+        let Promise { lineage_id, cluster_id, node_id, disk_id, .. } =
+            promise.expect("the node is reserved before its log is created");
         let identity = Identity { lineage_id, cluster_id, node_id, disk_id };
         let (disk, dir) = (Arc::clone(&self.options.disk), self.options.wal_dir());
         let layout = self.options.wal_options()?;
@@ -377,7 +382,7 @@ impl Shared {
                 self.running.store(Some(Arc::clone(&running)));
                 Ok(running)
             }
-            // The log lies there, and is begun only once: the node's next start goes on with it.
+            // The log exists now and can't be created again, so exit. The next start continues with it.
             Err(error) => {
                 fatal::end(format!("this node cannot join the cluster: {error}"));
                 Err(error)
@@ -385,14 +390,15 @@ impl Shared {
         }
     }
 
-    /// Takes part in the cluster that this node has promised itself to under this disk, because a member has spoken to it. In
-    /// a task of its own: it is not broken off when that member stops waiting.
+    /// Joins the cluster that reserved this node under `disk_id`, when a member first sends it a Raft message. It runs
+    /// in a separate task, so that it isn't cancelled if that member stops waiting.
     pub(crate) async fn join(self: &Arc<Self>, disk_id: DiskId) -> Result<Arc<Running>, Status> {
         let this = Arc::clone(self);
         let joining = tokio::spawn(async move {
             let _alone = this.forming.lock().await;
             if this.running.load().is_none() {
-                // An operator may have had it taken back since, or the node waits for one's word by now.
+                // Meanwhile the promise may have been withdrawn, or the node may have begun to wait for
+                // `semel cluster replace`.
                 let promise = {
                     let standing = this.standing.lock();
                     let promise = standing.promise.as_ref().filter(|promise| promise.disk_id == disk_id);
@@ -425,10 +431,10 @@ impl Shared {
     }
 }
 
-/// A cluster that is formed.
+/// The result of a successful bootstrap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bootstrapped {
-    /// Its id.
+    /// The cluster's id.
     pub cluster_id: ClusterId,
     /// Whether it was formed by this call.
     pub created: bool,

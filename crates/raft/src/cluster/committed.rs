@@ -14,7 +14,7 @@ use crate::{
 
 /// A committed log entry.
 pub struct CommittedEntry {
-    /// Its place in the log.
+    /// The entry's log index.
     pub index: u64,
     /// The term of the leader that wrote it.
     pub term: u64,

@@ -1,4 +1,5 @@
-//! The operator's calls for a cluster that a guard blocks, such as that for a [long stop](crate::base::long_stop).
+//! Operator overrides for a cluster that a safety guard has blocked, such as the one for a [long
+//! stop](crate::base::long_stop).
 
 use semel_core::{id::Time, json::Json, refusal::Refusal};
 

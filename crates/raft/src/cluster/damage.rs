@@ -1,13 +1,13 @@
-//! What a node of a cluster does with a directory that it must not go on with: it puts it aside, takes a new disk id, and is
-//! healed by the others.
+//! Recovery from disk damage. A cluster member whose data is corrupt or outdated sets it aside, takes a new disk id,
+//! and is rebuilt from the leader like a new node. The code calls this *healing*.
 //!
 //! # Invariants
 //!
-//! - Q1. Nothing is deleted: what was there lies in `quarantine-MS/`.
-//! - Q2. The new disk's promise is durable only after the old log is out of the way: a crash in between leaves a node that is
-//!   in no cluster, and waits for an operator.
-//! - Q3. A node that takes part, or waits to be vouched for, puts its log aside on its cluster's word only where that names its
-//!   disk. Who says it may lead no longer, or have said it long ago: the disk that has come since may vote.
+//! - Q1. Nothing is deleted: the old files are moved to `quarantine-MS/`, where `MS` is a timestamp.
+//! - Q2. The promise for the new disk id is written only after the old log has been moved. A crash in between leaves a
+//!   node that is in no cluster and waits for an operator.
+//! - Q3. An active or rejoining node sets its log aside at its cluster's request only if the request names its current
+//!   disk id. The request may be stale, or come from a deposed leader, and a newer disk may already be voting.
 
 use std::{
     path::{Path, PathBuf},
@@ -39,14 +39,14 @@ use crate::{
     },
 };
 
-/// What is put aside before the node goes on.
+/// The directories that are moved aside immediately.
 const PUT_ASIDE: [&str; 2] = ["wal", "snapshots"];
-/// What is put aside with them: at once where it is not in use, else with its last reader.
+/// The store's directory. It is moved immediately if it is closed, and otherwise when its last reader has finished.
 const STORE: &str = "store";
 const PREFIX: &str = "quarantine-";
 
 impl Options {
-    /// When what was put aside and is still here was put aside, the oldest first.
+    /// The timestamps of the existing `quarantine-*` directories, oldest first.
     fn set_aside_dirs(&self) -> Result<Vec<u64>, DiskError> {
         let names = match self.disk.dirs(&self.dir) {
             Err(error) if error.is_not_found() => Vec::new(),
@@ -74,9 +74,9 @@ impl Options {
         Ok(())
     }
 
-    /// Moves log and snapshots into a directory of their own, if there are any, and answers it.
+    /// Moves the log and the snapshots, if any, into a new `quarantine-*` directory, and returns its path.
     fn put_aside(&self) -> Result<PathBuf, DiskError> {
-        // The newest has the highest number, whatever the clock says.
+        // Keep the names increasing even if the clock has gone back.
         let at = self.set_aside_dirs()?.last().map_or(0, |last| last + 1).max(self.clock.wall().0);
         let aside: PathBuf = self.dir.join(format!("{PREFIX}{at}"));
         self.disk.create_dir_all(&aside)?;
@@ -96,7 +96,7 @@ impl Options {
         }
     }
 
-    /// Puts aside what can't be opened, and promises this node to its cluster anew, under a new disk.
+    /// Sets aside data that can't be opened at start-up, and writes a promise for the same cluster with a new disk id.
     pub(crate) fn put_aside_at_start(&self, identity: Identity, promise: &Promise) -> Result<Promise, StartError> {
         let aside = self.put_aside()?;
         self.move_into(&aside, STORE)?;
@@ -114,7 +114,8 @@ impl Options {
 }
 
 impl Shared {
-    /// Puts aside what is here and waits to be healed. Nothing of it is open any more; the caller holds `forming`.
+    /// Sets this node's data aside and takes a new disk id, to be rebuilt. The log must be closed, and the caller must
+    /// hold `forming`.
     pub(crate) async fn set_aside(&self, identity: Identity, membership: &StoredMembership) {
         let promise = self.standing.lock().promise.clone();
         let heals_anew = promise.as_ref().is_some_and(|promise| promise.healing.is_some());
@@ -133,7 +134,7 @@ impl Shared {
         self.replace_contents(Some(promise)).await;
     }
 
-    /// Puts aside what is here, and makes this promise, or none.
+    /// Sets this node's data aside, and then writes `promise`, or removes the promise file if it is `None`.
     async fn replace_contents(&self, promise: Option<Promise>) {
         let (options, records, made) = (self.options.clone(), Arc::clone(&self.records), promise.clone());
         let replaced = blocking(move || {
@@ -161,7 +162,7 @@ impl Shared {
         standing.is_tidy = false;
     }
 
-    /// Once this node votes again, what was put aside before the last two times is no longer needed.
+    /// Once this node is a voter again, deletes all but the newest directories that were set aside.
     async fn tidy(&self) {
         let Some(running) = self.running.load_full() else { return };
         let is_healed = {
@@ -178,8 +179,8 @@ impl Shared {
         }
     }
 
-    /// How many members there are, of which the core names so many. One that has met damage while it started names none yet:
-    /// those that were noted count then.
+    /// The number of members, given that openraft lists `named`. It lists none if it hit damage while starting, and
+    /// then the members in the promise file are counted.
     pub(crate) fn members_count(&self, named: usize) -> usize {
         let noted = |promise: &Promise| promise.known.len().max(promise.founders.len());
         match named {
@@ -188,7 +189,8 @@ impl Shared {
         }
     }
 
-    /// Something that this node keeps is damaged. In a cluster it heals; a node alone ends, and says what is wrong.
+    /// Handles damage to this node's data. A cluster member sets the data aside to be rebuilt. A single node has no
+    /// other copy, so it exits with the reason.
     async fn on_damage(self: &Arc<Self>, damage: String) {
         let _alone = self.forming.lock().await;
         let Some(running) = self.running.load_full() else { return };
@@ -202,13 +204,14 @@ impl Shared {
         self.set_aside(identity, &membership).await;
     }
 
-    /// An operator has this node's contents put aside for a cluster that has known it by this disk, or by none (Q3).
+    /// Sets this node's data aside for `semel cluster replace`. `known` is the disk id that the cluster lists for this
+    /// node, or all zeros if it lists none (Q3).
     pub(crate) async fn put_aside_for(&self, cluster_id: ClusterId, known: DiskId) -> Result<(), String> {
         let _alone = self.forming.lock().await;
         let (own_cluster, End { node_id, disk_id }) = self.ends();
         let stands = matches!(self.state(), NodeState::Active | NodeState::Rejoining) && own_cluster == cluster_id;
         if stands && known == DiskId::default() {
-            // Who asks has seen the disk before leave, and not this one come.
+            // The request is stale: its sender saw the old disk leave the membership, but not this one join.
             return Ok(());
         }
         if stands && known != disk_id {
@@ -232,14 +235,14 @@ impl Shared {
             !standing.is_waiting && promised.is_some_and(|promise| promise.cluster_id == cluster_id)
         };
         let has_log = self.options.identity().is_ok_and(|identity| identity.is_some());
-        // Asked again, it stays with what it has promised.
+        // A repeated request keeps the promise that the first one obtained.
         if !is_promised || has_log {
             self.replace_contents(None).await;
         }
         Ok(())
     }
 
-    /// Has the promise remember the members as they are now.
+    /// Saves the current members in the promise file, so that the node can find them if it loses its log.
     pub(crate) async fn keep_known(&self, running: &Running) {
         let membership = running.members.stored();
         if membership.log_id().is_none() {
@@ -248,7 +251,7 @@ impl Shared {
         let _alone = self.promising.lock().await;
         let known = known(&membership);
         let Identity { lineage_id, cluster_id, node_id, disk_id } = running.identity;
-        // A log that came to be without a promise, as a restored one does, gets its file now.
+        // A log that was created without a promise, such as a restored one, gets a promise file now.
         let none = Promise {
             lineage_id,
             cluster_id,
@@ -272,7 +275,7 @@ impl Shared {
         }
     }
 
-    /// Asks the members to take this node back under its new disk.
+    /// Asks the leader to readmit this node under its new disk id.
     async fn ask_to_be_healed(&self, promise: &Promise) {
         let Some(old) = promise.healing else { return };
         let from = End { node_id: promise.node_id, disk_id: promise.disk_id };
@@ -285,7 +288,7 @@ impl Shared {
             let Some(hello) = Hello::decode(&body).ok().filter(|_| envelope.cluster_id == promise.cluster_id) else {
                 continue;
             };
-            // Whoever leads may be no member that this node remembers.
+            // Use the member's view of the leader, which may have joined after this node last saved the members.
             let leader = hello.leader.and_then(|id| Some((id, hello.membership.membership().get_node(&id)?)));
             let Some((node_id, Member { peer_addr, disk_id, .. })) = leader else { continue };
             let to = End { node_id, disk_id: *disk_id };
@@ -321,7 +324,8 @@ impl Shared {
 }
 
 impl Shared {
-    /// What was put aside was of a disk that the cluster had replaced before. Whether the present one is lost, only an operator knows.
+    /// Stops asking to be rebuilt, because the data that was set aside came from a disk that the cluster had already
+    /// replaced. Only an operator can know whether the current member's disk is lost.
     async fn give_up_healing(&self, promise: &Promise) {
         let _alone = self.promising.lock().await;
         if self.state() == NodeState::Damaged && self.ends().1.disk_id == promise.disk_id {
@@ -330,13 +334,14 @@ impl Shared {
         }
     }
 
-    /// The leader has said that it is done.
+    /// Records that the leader has completed the replacement.
     async fn healed(&self, promise: &Promise) {
         tracing::info!("this node was rebuilt and has rejoined with a new disk id");
         let _alone = self.promising.lock().await;
         let current = self.standing.lock().promise.clone().filter(|current| current.disk_id == promise.disk_id);
         let Some(current) = current else { return };
-        // In a learner's place it has become a learner. It asks once more: a healing that is resumed ends with a vote.
+        // If the replaced disk was a learner, this node is only a learner too. So it asks once more, and the leader
+        // promotes it as it does for any resumed replacement.
         let done = Promise { healing: current.healing.filter(|_| current.heals_anew), heals_anew: false, ..current };
         let (options, written) = (self.options.clone(), done.clone());
         match blocking(move || options.write_promise(&written)).await {
@@ -346,7 +351,7 @@ impl Shared {
     }
 }
 
-/// Deals with damage as it is reported.
+/// Background task that handles each report of damage.
 pub(crate) async fn damages(shared: Weak<Shared>) {
     let Some(peers) = shared.upgrade().map(|shared| Arc::clone(&shared.peers)) else { return };
     loop {
@@ -356,13 +361,13 @@ pub(crate) async fn damages(shared: Weak<Shared>) {
     }
 }
 
-/// Asks to be healed for as long as that is wanted.
+/// Background task that asks the leader to rebuild this node until that has succeeded.
 pub(crate) async fn healing(shared: Weak<Shared>) {
     loop {
         tokio::time::sleep_until(Instant::now() + Duration::from_millis(limits::HEAL_AGAIN_MS)).await;
         let Some(shared) = shared.upgrade() else { return };
         shared.tidy().await;
-        // Until the leader has said that all is done: one may have ended in the middle of it.
+        // An active node keeps asking until a leader confirms, because a leader may have failed halfway through.
         if !matches!(shared.state(), NodeState::Damaged | NodeState::Active) {
             continue;
         }

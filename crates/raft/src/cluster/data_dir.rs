@@ -1,4 +1,4 @@
-//! Inspects the data directory at start-up, and sets a damaged one aside.
+//! Start-up inspection of the data directory, which sets it aside if it is damaged.
 
 use std::sync::Arc;
 
@@ -22,17 +22,18 @@ use crate::{
 pub(crate) struct DataDir {
     pub records: Arc<Records>,
     pub promise: Option<Promise>,
-    /// A node alone takes part at once.
+    /// The running Raft core of a single node, which starts immediately.
     pub running: Option<Arc<Running>>,
-    /// One of several waits until it is vouched for.
+    /// The opened files of a cluster member, which must pass the rejoin check before Raft starts.
     pub rejoining: Option<(Opened, Rejoining)>,
 }
 
 impl Options {
-    /// Looks at the data directory, and starts what can be started. What a node of a cluster can't go on with is put aside.
+    /// Opens the data directory, and starts Raft if this is a single node. A cluster member's damaged data is set
+    /// aside.
     ///
     /// # Errors
-    /// What keeps the node from taking part.
+    /// Any error that prevents the node from starting.
     pub(crate) async fn found(&self, peers: &Arc<Peers>) -> Result<DataDir, StartError> {
         let promise = self.read_promise()?;
         let Some(identity) = self.identity()? else {
@@ -94,7 +95,7 @@ impl Options {
         inspected
     }
 
-    /// Records whose every entry is shown to whoever wants to see.
+    /// Attaches the configured observer, which sees every applied entry.
     fn shown(&self, records: Arc<Records>) -> Arc<Records> {
         if let Some(observer) = &self.observer {
             records.observe(Arc::clone(observer));
@@ -102,12 +103,13 @@ impl Options {
         records
     }
 
-    /// What is found where no log lies. A store that remembers what no log does is a member's that has lost it: it heals.
+    /// Handles a directory without a log. If a member's store has data, its log was lost, so it is set aside to be
+    /// rebuilt.
     fn found_without_log(&self, promise: Option<Promise>) -> Result<DataDir, StartError> {
         let found =
             |records, promise| DataDir { records: self.shown(records), promise, running: None, rejoining: None };
         match &promise {
-            // What the store holds is of the disk that was put aside.
+            // The store's contents belong to the disk that was set aside.
             Some(promise) if promise.healing.is_some() => {}
             Some(promised) if promised.known.len() > 1 => match self.unformed_records() {
                 Ok(records) => return Ok(found(records, promise)),

@@ -1,4 +1,4 @@
-//! Watches free disk space, and hands leadership over when the disk is full.
+//! Disk-space monitor, which hands leadership over when the leader's disk is full.
 
 use std::{sync::Weak, time::Duration};
 
@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::{cluster::shared::Shared, pipeline::disk_guard::DiskSpace, storage::log_store::stop_if_failed};
 
-/// Looks again and again, until the node is gone.
+/// Background task that checks the disk periodically, until the node is dropped.
 pub(crate) async fn watch(shared: Weak<Shared>) {
     let mut was_full = false;
     let mut next_try = Instant::now();
@@ -16,7 +16,8 @@ pub(crate) async fn watch(shared: Weak<Shared>) {
         tokio::time::sleep(Duration::from_millis(limits::SPACE_LOOK_MS)).await;
         let Some(shared) = shared.upgrade() else { return };
         let Some(running) = shared.running.load_full() else { continue };
-        // The log also writes by itself, seals and segments ahead of use: where that fails, no caller is there to be told.
+        // The log also writes in the background (seals and preallocated segments). No caller would see such a write
+        // fail, so check here.
         if let Some(room) = running.wal.room().now_or_never() {
             stop_if_failed(room);
         }
@@ -33,7 +34,7 @@ pub(crate) async fn watch(shared: Weak<Shared>) {
                 ),
                 false => tracing::info!(free_bytes, "disk space is available again; accepting claims"),
             }
-            // The others should know at once.
+            // Poll now, so that the other members learn of it immediately.
             shared.peers.tracker.wanted.notify_one();
         }
         let now = Instant::now();

@@ -1,4 +1,4 @@
-//! The long jobs of this node, and of members that are catching up.
+//! Progress reports for long-running jobs on this node, and for members that are catching up.
 
 use std::{sync::Arc, time::Duration};
 
@@ -48,7 +48,7 @@ async fn catch_up(consensus: &Consensus, status: &Status, member: &MemberStatus)
         }
         applied
     };
-    // The lowest, because what members have reported is up to a second old.
+    // Compare with the slowest voter, because members' reports are up to a second old.
     let voters = status.members.iter().filter(|member| member.standing == MembershipState::Voter);
     let reported = voters.filter_map(|voter| voter.told.as_ref().filter(|told| told.is_reachable)?.applied).min();
     let (done, total) = (applied?, reported.or(status.applied)?);

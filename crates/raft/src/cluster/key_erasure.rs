@@ -1,10 +1,12 @@
-//! After keys were destroyed: what a node keeps from before that must go too. Their wrapped form, and what they sealed, stood in
-//! the log, in snapshots and in the store's files.
+//! Crypto-shredding on disk. After a tenant's encryption keys are destroyed, the log, snapshots and store files may
+//! still hold the wrapped keys and the data that they encrypted. This module erases those copies:
 //!
-//! The log goes on in a new segment; two snapshots are taken of what came after; the log before the segment is purged, what is
-//! freed is overwritten and removed; the store is written anew; what an earlier disk has left in this directory is removed.
-//! Only once the store from before is gone, and no removed file is held for its room, does this node say that it is done, in a file
-//! first: broken off, all of it begins anew.
+//! 1. Start a new log segment, and take two snapshots of later state.
+//! 2. Purge the log before that segment, and overwrite and remove the freed segments.
+//! 3. Rewrite the store, and delete any directories that were set aside.
+//! 4. Wait until the old store is gone, and no deleted file is still open.
+//!
+//! Only then does the node write `erased.json` and report that it is done. If it is interrupted, it starts over.
 
 use std::{
     io,
@@ -37,7 +39,7 @@ use crate::{
 const NAME: &str = "erased.json";
 const TEMPORARY: &str = "erased.json.tmp";
 
-/// Erases whenever there is something to be erased, for as long as the node is there.
+/// Background task that erases destroyed keys whenever there are new ones.
 pub(crate) async fn erase(shared: Weak<Shared>) {
     let mut known: Option<Identity> = None;
     loop {
@@ -45,7 +47,7 @@ pub(crate) async fn erase(shared: Weak<Shared>) {
         let Some(shared) = shared.upgrade() else { return };
         let Some(running) = shared.running.load_full() else { continue };
         if known != Some(running.identity) {
-            // Another disk, or another cluster: what was erased before says nothing of it.
+            // The disk id or cluster has changed, so the previous progress doesn't apply.
             let (disk, dir, identity) =
                 (Arc::clone(&shared.options.disk), shared.options.dir.clone(), running.identity);
             let erased = blocking(move || read(&*disk, &dir, &identity)).await.unwrap_or_default();
@@ -62,8 +64,8 @@ pub(crate) async fn erase(shared: Weak<Shared>) {
     }
 }
 
-/// Logs empty entries while a member that can be reached has still to erase, if this node leads: what is purged lies far below
-/// what is applied, and an idle cluster would never come to it.
+/// Background task that makes the leader log empty entries while a reachable member still has keys to erase. The log is
+/// purged only far behind the applied index, so an idle cluster would otherwise never purge the old entries.
 pub(crate) async fn pace(shared: Weak<Shared>) {
     loop {
         tokio::time::sleep(Duration::from_millis(limits::ERASE_LOOKED_MS)).await;
@@ -82,12 +84,12 @@ pub(crate) async fn pace(shared: Weak<Shared>) {
     }
 }
 
-/// Up to which position nothing may be left of keys that were destroyed.
+/// The position up to which destroyed keys must be erased.
 fn erased_wanted(running: &Running) -> Option<Position> {
     running.records.read().key_table().closings.values().filter_map(|closing| closing.emptied).max()
 }
 
-/// Waits a while until this is so: each try of erasing begins anew, and each is bounded.
+/// Waits until `is_so` holds, or fails with a timeout, after which the erasure starts over.
 async fn wait_for(running: &Running, what: &'static str, is_so: impl Fn(&Running) -> bool) -> io::Result<()> {
     let until = Instant::now() + Duration::from_millis(limits::ERASE_TRY_MS);
     while !is_so(running) {
@@ -99,7 +101,8 @@ async fn wait_for(running: &Running, what: &'static str, is_so: impl Fn(&Running
     Ok(())
 }
 
-/// Waits for as long as it takes, and says so now and then. To begin anew would not help here: it removes more files.
+/// Waits without a time limit, logging periodically. Starting over wouldn't help here, because it deletes more files to
+/// wait for.
 async fn wait_out(running: &Running, what: &'static str, is_so: impl Fn() -> bool) -> io::Result<()> {
     loop {
         match wait_for(running, what, |_| is_so()).await {
@@ -111,7 +114,7 @@ async fn wait_out(running: &Running, what: &'static str, is_so: impl Fn() -> boo
     }
 }
 
-/// Has the log go on in a new segment. Answers the last index that may lie in an older one.
+/// Starts a new log segment. Returns the last index that an older segment may hold.
 async fn roll(running: &Running) -> io::Result<u64> {
     let applied = running.applied().unwrap_or(0);
     let (done, told) = oneshot::channel();
@@ -123,13 +126,13 @@ async fn roll(running: &Running) -> io::Result<u64> {
     }
 }
 
-/// Two snapshots of what came after this entry, and a log that begins after it.
+/// Takes two snapshots after the index `last`, and purges the log up to it.
 async fn leave_behind(running: &Running, last: u64) -> io::Result<()> {
     let far = last + limits::PURGE_MARGIN_ENTRIES;
     wait_for(running, "too few entries were applied", |this| this.applied() > Some(far)).await?;
     for _ in 0..limits::SNAPSHOTS_KEPT {
         let taken = running.compaction.take().await?;
-        // A second one of the same state would be the first.
+        // Wait for a new entry, because a snapshot of the same state would reuse the previous file.
         wait_for(running, "nothing more was applied", |this| this.applied() > Some(taken.index)).await?;
     }
     if running.state.snapshots.older_verified_index() < Some(last) {
@@ -172,7 +175,7 @@ fn text(identity: &Identity, position: Position) -> String {
     text.to_text() + "\n"
 }
 
-/// How far this disk was erased; from its beginning where there is nothing, or nothing of this disk.
+/// Reads the position up to which this disk was erased. `None` if the file is missing, invalid or from another disk.
 fn read(disk: &dyn Disk, dir: &Path, identity: &Identity) -> Option<Position> {
     let file = disk.open(&dir.join(NAME), Mode::Read).ok()?;
     let length = usize::try_from(file.len().ok()?).ok().filter(|length| *length <= limits::ERASED_BYTES_MAX)?;
@@ -181,7 +184,7 @@ fn read(disk: &dyn Disk, dir: &Path, identity: &Identity) -> Option<Position> {
     let mut fields = Fields::new(Json::parse(&bytes).ok()?).ok()?;
     let mut word = |name: &'static str| fields.string(name).ok();
     let position = word("position")?.parse().ok().map(Position)?;
-    // In exactly this spelling, or it is not believed.
+    // Trust the file only if it is byte for byte what `write` would produce.
     (text(identity, position).as_bytes() == bytes).then_some(position)
 }
 
@@ -206,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_erased_is_remembered_of_this_disk_alone() {
+    fn the_erased_position_is_valid_only_for_its_own_disk() {
         let (disk, dir) = (FaultDisk::new(), PathBuf::from("/data"));
         disk.create_dir_all(&dir).unwrap();
         let of = |disk: u8| Identity {

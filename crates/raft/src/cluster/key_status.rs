@@ -1,4 +1,4 @@
-//! Which keys the members have, and what is left on their disks of keys that were destroyed: what each tells of itself.
+//! Encryption key status of the members: which keys each has, and how far it has erased destroyed keys from its disk.
 
 use std::time::Duration;
 
@@ -11,23 +11,23 @@ use semel_records::{data::OuterKey, rules::State};
 
 use crate::{cluster::shared::Consensus, running::Running, transport::peer_tracker::REACHABLE_MIN};
 
-/// What a member keeps.
+/// The encryption key status that a member has reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyStatus {
     /// The member.
     pub node_id: NodeId,
-    /// Whether it has told so lately; what it told before may no longer be so.
+    /// Whether the report is recent. If not, the other fields may be out of date.
     pub is_reachable: bool,
     /// The key-encryption keys that it has.
     pub keys: Vec<OuterKey>,
-    /// How far it has applied.
+    /// Its applied position.
     pub position: Position,
-    /// Up to which position nothing is left on its disk of keys that were destroyed.
+    /// The position up to which it has erased destroyed keys from its disk.
     pub erased: Position,
 }
 
 impl Consensus {
-    /// What every voter and learner keeps, by their ids; of this node alone while it takes part in no cluster.
+    /// The key status of every voter and learner, ordered by node id. Empty while Raft is not running on this node.
     pub fn keeping(&self) -> Vec<KeyStatus> {
         match self.shared.running.load_full() {
             Some(running) => keeping(&running),
@@ -36,7 +36,7 @@ impl Consensus {
     }
 }
 
-/// What every member keeps, as each has told.
+/// The key status of this node, and the last one that each other member reported.
 pub(crate) fn keeping(running: &Running) -> Vec<KeyStatus> {
     let tracker = &running.forward.peers.tracker;
     let within = Duration::from_millis(limits::HELLO_FRESH_MS).max(REACHABLE_MIN);

@@ -1,4 +1,5 @@
-//! Refuses calls while the cluster is below the feature level from which this release serves.
+//! Feature-level gate for rolling upgrades. It refuses requests while the cluster is below the lowest level that this
+//! release serves.
 //!
 //! A cluster starts at the level of its data directories or of its backup, and its leader raises that once every voter
 //! has reported this release. Membership changes, tokens and backups don't wait, because they may be needed to get there.
@@ -22,7 +23,7 @@ impl Consensus {
         self.check_level()
     }
 
-    /// The same as far as this node knows without asking another.
+    /// Like [`Self::require_level`], but decides from local state, without a read barrier.
     pub fn check_level(&self) -> Result<(), Refusal> {
         if self.has_served_level() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! The calls that change the membership. Any node takes them and passes them to the leader.
+//! The API for membership changes. Any node accepts them, and forwards them to the leader.
 
 use std::time::Duration;
 
@@ -18,35 +18,36 @@ use crate::{
 };
 
 impl Consensus {
-    /// Adds a node as learner. Returns when that is decided.
+    /// Adds a node as a learner. Returns once that is committed.
     ///
     /// # Errors
-    /// `wrong_state` for an id that is or was in use, or a node that is in a cluster or promised to one; `unavailable` where
-    /// it or a leader can't be reached.
+    /// `wrong_state` if the id is or was in use, or the node belongs to or is reserved for another cluster;
+    /// `unavailable` if the node or the leader is unreachable.
     pub async fn add(&self, node_id: NodeId, addresses: Addresses, by: &str, at_most: Duration) -> Result<(), Refusal> {
         self.change(Change::Add { node_id, addresses }, by, at_most).await
     }
 
-    /// Has a learner vote. Returns when it does; waits for it to catch up.
+    /// Waits for a learner to catch up, and promotes it to a voter.
     ///
     /// # Errors
-    /// `wrong_state` for a node that is no member; `unavailable` where it is still too far behind.
+    /// `wrong_state` if the node is not a member; `unavailable` if it is still too far behind.
     pub async fn promote(&self, node_id: NodeId, by: &str, at_most: Duration) -> Result<(), Refusal> {
         self.change(Change::Promote { node_id }, by, at_most).await
     }
 
-    /// Removes a node for good: its id is never used again. A leader lets another lead first.
+    /// Removes a node permanently, so that its id is never reused. If it is the leader, it transfers leadership first.
     ///
     /// # Errors
-    /// `wrong_state` for an id that is no member's, or where no live majority would be left, unless `force`.
+    /// `wrong_state` if the node is not a member, or, without `force`, if the remaining live voters would be no
+    /// majority.
     pub async fn remove(&self, node_id: NodeId, force: bool, by: &str, at_most: Duration) -> Result<(), Refusal> {
         self.change(Change::Remove { node_id, force }, by, at_most).await
     }
 
-    /// Has a node go on with a new disk, perhaps at other addresses. Returns when the new disk votes.
+    /// Replaces a node's disk, and optionally its addresses. For a voter, returns once the new disk votes.
     ///
     /// # Errors
-    /// `wrong_state` where the old disk was seen lately, unless `force`, or the id is no member's.
+    /// `wrong_state` if the node is not a member, or, without `force`, if its old disk responded recently.
     pub async fn replace(
         &self,
         node_id: NodeId,
@@ -58,10 +59,10 @@ impl Consensus {
         self.change(Change::Replace { node_id, addresses, force }, by, at_most).await
     }
 
-    /// Has a node lead. Returns when it does.
+    /// Transfers leadership to a node, and returns once it leads.
     ///
     /// # Errors
-    /// `wrong_state` for a node that does not vote; `unavailable` where it has not taken over in time.
+    /// `wrong_state` if the node is not a voter; `unavailable` if it doesn't take over in time.
     pub async fn transfer(&self, node_id: NodeId, by: &str, at_most: Duration) -> Result<(), Refusal> {
         if self.running()?.members.successor_while_stalled() == Some(node_id) {
             return Ok(());
@@ -87,10 +88,10 @@ impl Consensus {
         }
     }
 
-    /// Has a deed stand in the cluster's audit chain.
+    /// Records an operator's action in the cluster's audit log.
     ///
     /// # Errors
-    /// Where no leader takes it in time, or what became of it stays unknown.
+    /// If no leader accepts it in time, or its result stays unknown.
     pub async fn note(&self, deed: Deed, actor: &str, detail: &Json) -> Result<(), Refusal> {
         self.running()?.proposals.note(deed, actor, detail).await
     }

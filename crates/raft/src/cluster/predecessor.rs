@@ -1,4 +1,5 @@
-//! Protects a restored cluster from its predecessor, whose nodes may still list the same addresses as members.
+//! Fences off the cluster that a restore has replaced. That predecessor's nodes may still be running, and may list the
+//! restored nodes' addresses as their own members.
 
 use semel_core::id::{ClusterId, LineageId, Position};
 use semel_records::rules::State;

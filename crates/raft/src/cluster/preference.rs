@@ -89,7 +89,7 @@ fn candidates(running: &Running, committed: Option<LogId>) -> Vec<NodeId> {
     voters.into_iter().filter(|node| Some(priority(node)) == best).collect()
 }
 
-/// The waiting of L2.
+/// The waiting period of L2, with exponential backoff.
 #[derive(Default)]
 struct Probation {
     since: BTreeMap<NodeId, Instant>,
@@ -108,7 +108,7 @@ impl Probation {
     }
 }
 
-/// Checks until the node is gone.
+/// Background task that checks the leader's placement once a second, until the node is dropped.
 pub(crate) async fn watch(shared: Weak<Shared>) {
     let (mut probation, mut commits, mut term) = (Probation::default(), VecDeque::new(), None);
     loop {
@@ -148,7 +148,7 @@ async fn hand_over(running: &Running, leading: LeaderId, to: NodeId, committed: 
 mod tests {
     use super::*;
 
-    /// The seconds at which leadership is handed to a node that is a candidate at these seconds.
+    /// Returns the seconds at which a handover is attempted, given when the node is a candidate.
     fn attempts(is_candidate: impl Fn(u64) -> bool) -> Vec<u64> {
         let (mut probation, start) = (Probation::default(), Instant::now());
         let is_attempt = |second: &u64| {

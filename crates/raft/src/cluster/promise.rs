@@ -1,5 +1,5 @@
-//! A node's promise to belong to one cluster: a small file in its data directory, durable before the cluster is formed.
-//! Of two inits at once at most one collects all promises. See FORMAT.md.
+//! Join reservations. Before a node has a log, it durably records which cluster it will join, in the file `promise`. It
+//! grants only one such promise, so if two inits race, at most one collects them all. See FORMAT.md.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -21,23 +21,23 @@ use crate::{
 
 const NAME: &str = "promise";
 const TEMPORARY: &str = "promise.tmp";
-/// What a promise is called that can't be read.
+/// The name to which a corrupt promise file is moved.
 const DAMAGED: &str = "promise.damaged";
 
-/// What a node without a log has to do with.
+/// The node's progress in joining or rejoining a cluster, which decides its state while Raft is not running.
 #[derive(Debug, Default)]
 pub(crate) struct JoinState {
-    /// What it has promised.
+    /// Its join reservation.
     pub promise: Option<Promise>,
-    /// A member knows this node under another disk: an operator has to say what becomes of it.
+    /// The cluster lists this node with another disk id, so it waits for `semel cluster replace`.
     pub is_waiting: bool,
-    /// The last other cluster that spoke to this node as to a member.
+    /// The last foreign cluster that addressed this node as one of its members.
     pub claimed_by: Option<ClusterId>,
-    /// It has a log, and waits until a quorum has vouched for it.
+    /// Set while the node has a log and has not passed the rejoin check.
     pub rejoining: Option<Rejoining>,
-    /// The voters that it waits for because it has cut its log.
+    /// The voters whose answers it needs because it truncated a damaged log tail.
     pub awaited: Vec<NodeId>,
-    /// Old directories that were set aside were cleared away, since this node takes part.
+    /// Whether old directories that were set aside have been deleted since this node became active.
     pub is_tidy: bool,
 }
 
@@ -59,8 +59,8 @@ impl Options {
         match Promise::decode(&bytes) {
             Ok(promise) => Ok(Some(promise)),
             Err(error) if error.is_of_newer_release() => Err(StartError::Kept(std::io::Error::other(error))),
-            // Whoever has a log is known by it. Whoever has none is known to its members by the disk that it can't name
-            // any more, and waits until an operator says what becomes of it, as with an empty directory.
+            // Continue without a promise. A node with a log takes its identity from that. A node without one has lost
+            // its disk id, so it waits for an operator, as it would with an empty directory.
             Err(error) => {
                 tracing::error!(%error, "the join reservation (promise file) in the data directory is damaged and was moved aside");
                 self.disk.rename(&self.promise_path(NAME), &self.promise_path(DAMAGED))?;
@@ -70,7 +70,7 @@ impl Options {
         }
     }
 
-    /// Keeps a promise. Durable on return; a crash before leaves the directory as it was.
+    /// Writes the promise file atomically and durably.
     pub(crate) fn write_promise(&self, promise: &Promise) -> Result<(), DiskError> {
         self.disk.create_dir_all(&self.dir)?;
         let (temporary, path) = (self.promise_path(TEMPORARY), self.promise_path(NAME));
@@ -86,7 +86,7 @@ impl Options {
         self.disk.sync_dir(&self.dir)
     }
 
-    /// Forgets a promise, if there is one.
+    /// Removes the promise file, if there is one.
     pub(crate) fn remove_promise_if_any(&self) -> Result<(), DiskError> {
         match self.remove_promise() {
             Err(error) if error.is_not_found() => Ok(()),
@@ -94,7 +94,7 @@ impl Options {
         }
     }
 
-    /// Forgets a promise that was taken back.
+    /// Removes the promise file durably.
     fn remove_promise(&self) -> Result<(), DiskError> {
         self.disk.remove(&self.promise_path(NAME))?;
         self.disk.sync_dir(&self.dir)
@@ -102,7 +102,7 @@ impl Options {
 }
 
 impl Shared {
-    /// In what state this node is for the others.
+    /// This node's lifecycle state, as reported to its peers.
     pub(crate) fn state(&self) -> NodeState {
         if self.running.load().is_some() {
             return NodeState::Active;
@@ -117,12 +117,12 @@ impl Shared {
         }
     }
 
-    /// Gives a promise, or takes one back. Who asks for one that takes a disk's place has `known` this node by that disk.
+    /// Grants or withdraws a promise. For a replacement, `known` is the disk id that the requester lists for this node.
     pub(crate) async fn promise(self: &Arc<Self>, asked: AskPromise, known: DiskId) -> PromiseAnswer {
         let _alone = self.promising.lock().await;
         let answered = match asked {
             AskPromise::Grant { lineage_id, cluster_id, founders, replaces } => {
-                // An operator has said that whatever is here is put aside for the cluster's sake.
+                // For a replacement, first set aside any data that this node holds.
                 let aside = match replaces.then(|| self.check_replaceable(lineage_id, cluster_id)) {
                     Some(Ok(())) => self.put_aside_for(cluster_id, known).await,
                     refused => refused.unwrap_or(Ok(())),
@@ -162,7 +162,8 @@ impl Shared {
             Some(promise) => {
                 return Err(format!("node {node_id} is already joining cluster {}", promise.cluster_id));
             }
-            // A member may call for the old disk at any moment: what an operator has decided stands all the same.
+            // A replacement is granted even then, because any member's message to the old disk id can set `is_waiting`
+            // again.
             None if standing.is_waiting && !replaces => {
                 return Err(format!("node {node_id} is a member that has lost its disk: use `semel cluster replace`"));
             }
@@ -170,7 +171,8 @@ impl Shared {
         }
         let disk_id = DiskId(entropy::bytes());
         let known = founders.clone();
-        // What takes the place of a voter's disk asks the members until it votes. Which disk that was they know.
+        // A voter's replacement keeps asking the members until it is a voter itself. The old disk id is left as zeros,
+        // because they know it.
         let is_for_voter = replaces && !founders.is_empty();
         let healing = is_for_voter.then(DiskId::default);
         let founders = if is_for_voter { Vec::new() } else { founders };

@@ -1,14 +1,18 @@
-//! What a node does that comes back: before it votes or acknowledges anything, a quorum, counting itself, has told what it
-//! remembers of it, and nobody remembers more than is here.
+//! Rejoin check. A node that restarts from an old disk, such as a restored VM snapshot, could forget a vote or an
+//! acknowledged entry. Raft assumes that this never happens: the node could vote twice in a term, or help to elect a
+//! leader that lacks a committed claim, whose key would then run again.
+//!
+//! So before a restarted node takes part, it asks the members what they last saw it acknowledge. It continues once a
+//! quorum, counting itself, has answered, and none of them has seen more than its disk holds.
 //!
 //! # Invariants
 //!
-//! - V1. The consensus core is not started before: there is nothing that could vote.
-//! - V2. Who remembers more than is here has seen acknowledgements that this disk has lost: the directory is put aside, and
-//!   the node heals under a new disk.
-//! - V3. No timer ends the waiting.
+//! - V1. The Raft core doesn't start until the check has passed, so the node can't vote or acknowledge anything.
+//! - V2. If a member has recorded more than this disk holds, the disk has lost acknowledged writes. The node sets its
+//!   data aside, and is rebuilt under a new disk id.
+//! - V3. The wait has no timeout.
 //!
-//! A node that has cut its log needs more than a quorum: see [`truncated_tail`].
+//! A node that has truncated a damaged log tail needs more than a quorum: see [`truncated_tail`].
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -47,21 +51,21 @@ pub enum Rejoin {
     AllVoters,
 }
 
-/// A node with a log that nobody has vouched for yet.
+/// The on-disk state of a node that has not passed the rejoin check yet.
 #[derive(Clone, Debug)]
 pub(crate) struct Rejoining {
     pub identity: Identity,
-    /// What it has acknowledged, as far as its disk knows.
+    /// The highest vote and log id that its disk holds or has held.
     pub own: Acknowledged,
-    /// The membership as last logged here.
+    /// The last membership in its log.
     pub membership: StoredMembership,
-    /// Whom this node's promise names: the others, where no log tells of any.
+    /// The members in its promise file, to ask if no log has a membership.
     pub named: Vec<Founder>,
     /// Whether recovery has cut off a tail that may have been acknowledged.
     pub has_cut: bool,
 }
 
-/// What another has said.
+/// A peer's answer to the rejoin check.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerReport {
     pub cluster_id: ClusterId,
@@ -69,23 +73,23 @@ pub(crate) struct PeerReport {
     pub hello: Hello,
 }
 
-/// What all of them have said together.
+/// The result of the rejoin check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// Not enough have said anything.
+    /// Too few members have answered.
     Wait,
-    /// A quorum remembers nothing that is not here.
+    /// A quorum has answered, and recorded nothing that this disk lacks.
     Passed,
-    /// This member remembers more.
+    /// This member has recorded an acknowledgement that this disk lacks.
     Regressed(NodeId),
-    /// The cluster knows this node under another disk.
+    /// The cluster lists this node with another disk id.
     Replaced,
     /// The cluster has removed this node.
     Removed,
 }
 
 impl Rejoining {
-    /// Whether anybody else is in this: a node alone vouches for itself.
+    /// Whether the cluster has other members. A single node skips the check.
     pub(crate) fn has_others(&self) -> bool {
         let node_id = self.identity.node_id;
         let is_other = |node: NodeId| node != node_id;
@@ -93,19 +97,19 @@ impl Rejoining {
             || self.has_no_membership() && self.named.iter().any(|member| is_other(member.node_id))
     }
 
-    /// Whether nothing here tells who the members are: the log is empty, or has lost what it held.
+    /// Whether the log has no membership, because it is empty or has lost its entries.
     pub(crate) fn has_no_membership(&self) -> bool {
         self.membership.log_id().is_none()
     }
 
-    /// The newest membership that is told of, here or by another of this cluster.
+    /// The newest membership that this node has, or that a node of the same cluster has reported.
     pub(super) fn newest<'a>(&'a self, said: &'a BTreeMap<NodeId, PeerReport>) -> &'a StoredMembership {
         let told = said.values().filter(|said| said.cluster_id == self.identity.cluster_id);
         let told = told.map(|said| &said.hello.membership);
         told.chain([&self.membership]).max_by_key(|membership| *membership.log_id()).unwrap_or(&self.membership)
     }
 
-    /// What follows from what was said.
+    /// Evaluates the peers' answers.
     pub(crate) fn judge(&self, said: &BTreeMap<NodeId, PeerReport>) -> Verdict {
         if planted!(OldDiskVotes) {
             return Verdict::Passed;
@@ -123,7 +127,8 @@ impl Rejoining {
             let is_member = membership.get_node(node).is_some_and(|member| member.disk_id == said.disk_id);
             let can_tell = match said.hello.state {
                 NodeState::Active | NodeState::Rejoining => true,
-                // Of a restore that broke off, this node alone may have begun the log: the others have nothing to remember.
+                // After an interrupted restore, this node may be the only one with a log. The others then count,
+                // although they have recorded nothing.
                 NodeState::Promised => self.own.log.is_some_and(|log| restore::is_laid_out(&log)),
                 _ => false,
             };
@@ -142,8 +147,8 @@ impl Rejoining {
         let has_quorum = |set: &std::collections::BTreeSet<NodeId>| {
             set.iter().filter(|node| vouching.contains(node)).count() > set.len() / 2
         };
-        // Fewer may not have heard yet of the disk that is here, nor has its own log where it is still being learnt: both tell of
-        // the disk before it.
+        // Even `Replaced` needs a quorum. A minority may not know of this disk yet, and if this node was still catching
+        // up, its own log also lists the previous disk.
         if !membership.get_joint_config().iter().all(has_quorum) {
             return Verdict::Wait;
         }
@@ -156,8 +161,8 @@ impl Rejoining {
         }
     }
 
-    /// What follows where nobody tells of a membership: the cluster was never formed to its end, or all have lost it. A node
-    /// that has promised itself to it and has no log yet can say that it remembers nothing.
+    /// Evaluates the answers if no node has a membership, because the bootstrap never finished or all have lost it.
+    /// Here a reserved node without a log counts, as one that has recorded nothing.
     fn judge_by_promise(&self, said: &BTreeMap<NodeId, PeerReport>) -> Verdict {
         let Identity { node_id, disk_id, cluster_id, .. } = self.identity;
         let mut vouching = 1;
@@ -178,7 +183,8 @@ impl Rejoining {
 }
 
 impl Opened {
-    /// What this node is as its disk knows it, and the highest position that its log can lead to.
+    /// Reads this node's state from its disk for the rejoin check. Also returns the highest position that applying its
+    /// log can reach.
     pub(crate) async fn rejoining(
         &self,
         identity: Identity,
@@ -192,7 +198,7 @@ impl Opened {
             false => codec::decode_stored_membership(&mark.membership).map_err(kept)?,
         };
         let (mut position, mut unapplied) = (self.state.records.read().globals().position.0, 0);
-        // The newest may be in the log behind what is applied.
+        // The newest membership may be in an entry that isn't applied yet.
         let mut from = crate::storage::state_machine::applied(&mark).map_or(0, |id| id.index + 1);
         loop {
             let more =
@@ -215,7 +221,7 @@ impl Opened {
             }
             from = last + 1;
         }
-        // An installed snapshot may reach farther than the log: the log's purge is written behind it, lazily.
+        // An installed snapshot may be ahead of the log, because the purge that follows it is written lazily.
         let (snapshots, applied) = (Arc::clone(&self.state.snapshots), crate::storage::state_machine::applied(&mark));
         let newest = blocking(move || snapshots.newest_presumed(applied.map(|id| id.index))).await?;
         let position = position.max(newest.as_ref().map_or(0, |file| file.meta.position)).saturating_add(unapplied);
@@ -231,12 +237,12 @@ impl Opened {
 }
 
 impl Shared {
-    /// Asks until somebody can say what becomes of this node, then does it. Ends with the node too.
+    /// Polls the members until the check has a verdict, and acts on it. Returns early if the node stops.
     pub(crate) async fn run_rejoin_check(self: Arc<Self>, opened: Opened) {
         let mut stopped = self.stopped.subscribe();
         tokio::select! {
             () = self.vouched(&opened) => {}
-            // Whoever could stop it is gone: that is a stop too.
+            // A dropped sender also counts as a stop.
             _ = stopped.wait_for(|stopped| *stopped) => {}
         }
         let verdict = self.verdict.lock().take();
@@ -271,8 +277,8 @@ impl Shared {
         }
     }
 
-    /// Starts the consensus core over what was vouched for. The core reads the log as it starts: where it finds damage, the
-    /// node heals instead.
+    /// Starts the Raft core after the check has passed. The core reads the log as it starts, and if that reveals
+    /// damage, the node is rebuilt instead.
     async fn take_part_again(self: &Arc<Self>, rejoining: Rejoining, opened: Opened) {
         let wal = opened.wal.clone();
         let error = match Running::begin(&self.options, rejoining.identity, opened, &self.peers).await {
@@ -300,7 +306,7 @@ impl Shared {
         let mut said = BTreeMap::new();
         let mut say = Instant::now() + Duration::from_millis(limits::HELLO_FRESH_MS);
         let mut unapplied_commit = self.peers.history.last();
-        // A candidate waits this long for a vote.
+        // An election from before the restart is over by then, because a candidate waits no longer for a vote.
         let old_elections_end = Instant::now() + self.options.times.election_max;
         loop {
             let old_elections_are_over = Instant::now() >= old_elections_end;
@@ -310,7 +316,7 @@ impl Shared {
             let voters: Vec<_> = rejoining.newest(&said).membership().voter_ids().collect();
             let is_missing = |node: &&NodeId| **node != self.options.node_id && !said.get(node).is_some_and(is_ours);
             let missing: Vec<_> = voters.iter().filter(is_missing).collect();
-            // A member on another log can neither confirm nor reject this one.
+            // Ignore members whose log has diverged. They can neither confirm nor reject this one.
             said.retain(|&node_id, said| {
                 !is_ours(said) || !self.peers.diverges(End { node_id, disk_id: said.disk_id }, &said.hello)
             });
@@ -341,7 +347,8 @@ impl Shared {
                 *self.verdict.lock() = Some((verdict, rejoining));
                 return;
             }
-            // Only `set-address` may end this wait, and its token may be in entries that the store has not flushed.
+            // If the members have moved, only `set-address` can end this wait. Its token may be in entries that the
+            // store has not flushed, so apply those.
             if let Some(committed) = unapplied_commit.take() {
                 self.apply_while_waiting(opened, committed).await;
             }
@@ -380,7 +387,7 @@ impl Shared {
         *said = self.ask_members(rejoining.identity, members).await;
     }
 
-    /// What these say, as far as they answer.
+    /// Polls these members concurrently, and returns the answers that arrive.
     async fn ask_members(&self, identity: Identity, members: Vec<(NodeId, Member)>) -> BTreeMap<NodeId, PeerReport> {
         let Identity { node_id, disk_id, cluster_id, .. } = identity;
         let others = members.into_iter().filter(|(node, _)| *node != node_id);
@@ -395,15 +402,15 @@ impl Shared {
                 PeerReport { cluster_id: envelope.cluster_id, disk_id: envelope.from.disk_id, hello },
             ))
         });
-        // Only what was said now counts: who has not answered this time may have come back with less.
+        // Only this round's answers count. A member that answered earlier may since have restarted with less data.
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    /// Whether this node may begin the log of the cluster that it has promised itself to: nobody remembers anything of the
-    /// disk that the promise names, so it has held no log before that is now lost.
+    /// Checks that this node may create a log under its promise. If a member has recorded an acknowledgement from the
+    /// promise's disk id, the node had a log before and has lost it.
     ///
     /// # Errors
-    /// Who remembers something; none where too few have answered.
+    /// `Some` member that has such a record, or `None` if too few have answered.
     pub(crate) async fn may_begin(&self, promise: &Promise) -> Result<(), Option<NodeId>> {
         let identity = promise.identity();
         let rejoining = Rejoining {
@@ -422,8 +429,9 @@ impl Shared {
     }
 }
 
-/// Asks again at once where the member is there and its connection broke. It may be the only one that remembers what this disk has
-/// lost, and those that were away meanwhile would vouch without it. One that is down or silent holds nothing up any longer.
+/// Retries immediately if the connection broke, since the member is probably up. It may be the only one that knows what
+/// this disk has lost, and without it, members that were offline at the time would let the check pass. A member that is
+/// down or silent is not retried.
 async fn insisting<T, F: Future<Output = Result<T, LinkError>>>(ask: impl Fn() -> F) -> Option<T> {
     let until = Instant::now() + Duration::from_millis(limits::PEER_ANSWER_MS);
     for _ in 0..limits::VOUCH_TRIES_MAX {
@@ -436,7 +444,7 @@ async fn insisting<T, F: Future<Output = Result<T, LinkError>>>(ask: impl Fn() -
     None
 }
 
-/// A member whose disk is not known.
+/// Converts a listed node to a member with an unknown disk id.
 fn named_member(named: &Founder) -> (NodeId, Member) {
     let (peer_addr, client_addr) = (named.peer_addr.clone(), named.client_addr.clone());
     (named.node_id, Member { peer_addr, client_addr, disk_id: DiskId::default() })

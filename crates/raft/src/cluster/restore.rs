@@ -1,4 +1,4 @@
-//! Forms a cluster from a restored backup.
+//! Bootstraps a cluster from a backup.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -30,11 +30,11 @@ use crate::{
     storage::restore::{FirstCommand, Restoring, lay_out},
 };
 
-/// A backup that was read to its end, on its way into a node.
+/// A backup that has been read completely, and is ready to be restored on this node.
 pub struct Incoming<R> {
     /// The id of the new cluster.
     pub cluster_id: ClusterId,
-    /// The backup's small state.
+    /// The backup's cluster-wide state.
     pub globals: Globals,
     /// The first command.
     pub first: FirstCommand,
@@ -50,11 +50,11 @@ impl Consensus {
         self.shared.running.load().as_ref().is_some_and(|running| running.identity.cluster_id != stored)
     }
 
-    /// The cluster that an earlier restore into this node has formed, if it was to be of exactly these members: its id, its
-    /// lineage, and the first position. Returns once its first command is applied here.
+    /// Returns the cluster id, lineage and first position from an earlier restore on this node with exactly these
+    /// members, so that a repeated request succeeds. Waits until the restore's first command is applied here.
     ///
     /// # Errors
-    /// `wrong_state` where what this node is in came to be otherwise; `unavailable` where that can't be told yet.
+    /// `wrong_state` if this node's cluster didn't come from such a restore; `unavailable` if that isn't known yet.
     pub async fn restored(
         &self,
         members: &BTreeMap<NodeId, Addresses>,
@@ -75,12 +75,15 @@ impl Consensus {
         }
     }
 
-    /// Forms a cluster of these members, of which this node is one, from a backup, and returns once its first command is
-    /// applied here. [`begin`](crate::restore::begin) was called in this node's directory. Where it breaks off before the log is begun, every node is
-    /// in no cluster, as before, or promised to this one: then the same call goes on.
+    /// Bootstraps a cluster of `members`, which must include this node, from a backup. Returns once its first command
+    /// is applied here. The caller must have called [`begin`](crate::restore::begin) on this node's directory.
+    ///
+    /// If it is interrupted before the log exists, every node is still free or reserved for this cluster, and repeating
+    /// the call resumes it.
     ///
     /// # Errors
-    /// Those of [`Consensus::init`], and [`FormError::OtherMembers`] where this node is in a cluster; the rows'.
+    /// Those of [`Consensus::init`], [`FormError::OtherMembers`] if this node is in a cluster, or an error from the
+    /// rows.
     pub async fn init_restored<R>(
         &self,
         members: BTreeMap<NodeId, Addresses>,
@@ -115,7 +118,7 @@ impl Consensus {
         let first = first.with_confirmation(confirmed_time)?;
         let plan = match shared.adopted(&founders, &hellos)? {
             Adopted::Free => Plan { lineage_id, cluster_id, founders },
-            // An earlier attempt broke off behind its promises.
+            // An earlier attempt was interrupted after it had collected promises.
             Adopted::Promised(lineage, cluster_id) if lineage == lineage_id => {
                 Plan { lineage_id, cluster_id, founders }
             }
@@ -132,8 +135,8 @@ impl Consensus {
         blocking(move || job.run(|| lay_out(&disk, &dir, &layout, restoring, &mut rows))).await?;
         let running = Running::start(options, identity, Some(Arc::clone(&shared.records)), &shared.peers).await?;
         shared.running.store(Some(Arc::new(running)));
-        // The restore's first command stands in the log in front of everything that anybody can lead. A quorum needs the
-        // whole state first, however large it is.
+        // The restore's first command precedes anything that a leader can append. Committing it can take long, because
+        // a quorum must first receive the whole state.
         let until = Instant::now() + Duration::from_millis(limits::RESTORE_SETTLED_MS);
         while let Err(refusal) = self.read_barrier().await {
             if Instant::now() > until {

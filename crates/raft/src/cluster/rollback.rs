@@ -1,4 +1,5 @@
-//! The response to a rolled-back disk, once members' [commit histories](crate::storage::history) contradict each other.
+//! Recovery from a disk rollback, which shows when members' [commit histories](crate::storage::history) contradict each
+//! other.
 //!
 //! Both sides follow the same rules, so they need not agree on who is right:
 //!
@@ -25,7 +26,7 @@ use crate::{
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// A power loss drops the commit history of about this long.
+/// How often the commit history is synced. A power loss drops at most about this much of it.
 const SYNC_INTERVAL: Duration = Duration::from_millis(500);
 /// Entries before a fork that are searched for a time. Blank and membership entries have none.
 const FORK_ENTRIES_MAX: usize = 16;
@@ -40,7 +41,7 @@ impl Consensus {
         diverged.into_iter().map(|(member, _)| member.node_id).collect()
     }
 
-    /// Refuses while such a member keeps a quarantine from ending.
+    /// Refuses while a member has diverged, because the quarantine must not end then (D3).
     pub fn check_no_member_diverged(&self) -> Result<(), Refusal> {
         self.diverged_members().first().map_or(Ok(()), |node| Err(holds_lost_writes(*node)))
     }
@@ -57,7 +58,8 @@ impl Consensus {
     }
 }
 
-/// The time of the last entry that the diverged members have too. None if the log or the histories don't reach it.
+/// The time of the last entry that this node shares with the diverged members. `None` if the log or the histories don't
+/// go back that far.
 async fn fork_time(running: &Running) -> Option<Time> {
     let shared = running.forward.peers.history.last_shared_index()?;
     let first = running.log.purged().map_or(0, |id| id.index + 1);
@@ -70,7 +72,7 @@ async fn fork_time(running: &Running) -> Option<Time> {
     None
 }
 
-/// Reports diverged members and puts the cluster in quarantine, until the node is gone.
+/// Background task that reports diverged members and puts the cluster in quarantine.
 pub(crate) async fn watch(shared: Weak<Shared>) {
     let mut reported = Vec::new();
     loop {

@@ -1,14 +1,14 @@
-//! Lets the members compare their static tokens and encryption keys, which are files and not replicated.
+//! Configuration drift check for static tokens and encryption keys, which each node reads from its own files.
 
 use crate::{base::types::StaticTokens, cluster::shared::Consensus};
 
 impl StaticTokens {
-    /// Records that these are in force on this node.
+    /// Records the digest of the token file that this node is using.
     pub fn set(self, consensus: &Consensus) {
         *consensus.shared.peers.static_tokens.lock() = Some(self);
     }
 
-    /// What was last recorded.
+    /// The digest that was last recorded.
     pub fn of(consensus: &Consensus) -> Option<Self> {
         consensus.shared.peers.static_tokens.lock().clone()
     }

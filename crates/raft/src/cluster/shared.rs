@@ -1,4 +1,4 @@
-//! The state that all parts of cluster management share.
+//! The [`Consensus`] handle, and the state that all parts of cluster management share.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::{
     transport::peer_tracker::Peers,
 };
 
-/// This node's part in consensus. Clones are the same.
+/// A handle to this node's Raft state. Clones share it.
 #[derive(Clone)]
 pub struct Consensus {
     pub(crate) shared: Arc<Shared>,
@@ -31,15 +31,15 @@ pub(crate) struct Shared {
     pub running: ArcSwapOption<Running>,
     pub peers: Arc<Peers>,
     pub standing: parking_lot::Mutex<JoinState>,
-    /// Held while the cluster is formed or joined: one at a time.
+    /// Serializes bootstrapping, joining and setting data aside.
     pub forming: Mutex<()>,
-    /// Held while a promise is given or taken back: one at a time.
+    /// Serializes changes to the promise.
     pub promising: Mutex<()>,
-    /// The rounds, which hold nothing of this: they end with it.
+    /// The background tasks. They hold only weak references, so they end when this is dropped.
     pub tasks: parking_lot::Mutex<Vec<JoinHandle<()>>>,
-    /// What was said of a node that has started again, and of whom.
+    /// The result of the rejoin check, and the on-disk state that it applies to.
     pub verdict: parking_lot::Mutex<Option<(Verdict, Rejoining)>>,
-    /// Waits for the verdict.
+    /// The task that runs the rejoin check.
     pub vouching: parking_lot::Mutex<Option<JoinHandle<()>>>,
     /// Whom this node waits for after a restart.
     pub rejoin: Rejoin,

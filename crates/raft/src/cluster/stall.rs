@@ -19,7 +19,7 @@ impl Consensus {
     }
 }
 
-/// Logs stalls until the node is gone.
+/// Background task that logs stalls, until the node is dropped.
 pub(crate) async fn watch(shared: Weak<Shared>) {
     let mut warn_at = WARN_AFTER;
     loop {

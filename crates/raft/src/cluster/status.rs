@@ -1,4 +1,4 @@
-//! How a node stands, and what it knows of the others.
+//! Status reports: this node's Raft state, and what it knows about the other members.
 
 use std::collections::BTreeMap;
 
@@ -15,27 +15,27 @@ use crate::{
     transport::peer_tracker::REACHABLE_MIN,
 };
 
-/// The part that a node plays.
+/// A node's role, as the status API reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeRole {
-    /// It leads.
+    /// It is the leader.
     Leader,
-    /// It votes, and another leads or none.
+    /// It is a voter, but not the leader.
     Follower,
-    /// It wants to lead.
+    /// It is standing for election.
     Candidate,
     /// It has no vote.
     Learner,
     /// It is in no cluster yet.
     Unformed,
-    /// Its directory was put aside, and it waits to be healed.
+    /// It has set its damaged data aside, and is waiting to be rebuilt.
     Damaged,
-    /// A cluster knows it by a disk that is not here: an operator has to say what becomes of it.
+    /// A cluster lists it with another disk id, so an operator must run `semel cluster replace`.
     WaitingForReplace,
 }
 
 impl NodeRole {
-    /// The word on the wire.
+    /// The role's name in the API.
     pub fn as_str(self) -> &'static str {
         match self {
             NodeRole::Leader => "leader",
@@ -49,18 +49,18 @@ impl NodeRole {
     }
 }
 
-/// What a member is in the membership.
+/// Whether a member is a voter or a learner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MembershipState {
     /// It votes.
     Voter,
-    /// It does not.
+    /// It replicates the log, but doesn't vote.
     Learner,
 }
 
 impl MembershipState {
-    /// Between two sets of voters only those of both count: until the change is through, each set needs a majority of its own, and
-    /// whoever trusted in the new one could lose the old one's.
+    /// During joint consensus, only a node that is in both sets counts as a voter. Each set needs its own majority
+    /// until the change completes, so an operator who relied on the new set could stop a node that the old one needs.
     fn of(membership: &Membership, node: NodeId) -> Self {
         let votes = membership.get_joint_config().iter().all(|voters| voters.contains(&node));
         if votes { Self::Voter } else { Self::Learner }
@@ -72,22 +72,23 @@ impl MembershipState {
 pub struct MemberStatus {
     /// Its id.
     pub node_id: NodeId,
-    /// Where it is and which disk it has.
+    /// Its addresses and disk id.
     pub member: Member,
-    /// What it is.
+    /// Whether it votes.
     pub standing: MembershipState,
     /// The last entry it is known to have; only the leader knows.
     pub matched: Option<u64>,
-    /// What it has told lately; none of this node itself, and of one that has told nothing.
+    /// Its last status report. `None` for this node itself, and for a member that has never reported.
     pub told: Option<MemberReport>,
-    /// What answers at its address instead of its disk: a node that was put aside, or waits to be told what to do.
+    /// Set if a node with another disk id answers at its address: one that has set its data aside, or is waiting to be
+    /// replaced.
     pub instead: Option<NodeRole>,
 }
 
-/// What a member has told of itself.
+/// What a member has reported about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberReport {
-    /// Whether that was within the longest time without a leader.
+    /// Whether it answers polls, and has reported within the maximum election timeout.
     pub is_reachable: bool,
     /// The term it is in.
     pub term: u64,
@@ -95,38 +96,38 @@ pub struct MemberReport {
     pub last_log: Option<u64>,
     /// The last entry it has applied.
     pub applied: Option<u64>,
-    /// How far its wall clock is ahead of cluster time, ms; none of one that has told nothing lately.
+    /// How far its wall clock is ahead of cluster time, in ms. `None` without a recent report.
     pub clock_offset_ms: Option<i64>,
     /// Bytes on its disk.
     pub disk_bytes: u64,
-    /// Bytes that its disk has free, if it tells.
+    /// Its free disk space, if it reports that.
     pub disk_free_bytes: Option<u64>,
-    /// Whether it takes nothing on for want of room.
+    /// Whether it refuses writes because its disk is full.
     pub disk_is_full: bool,
     /// Records that it holds.
     pub records: u64,
-    /// Where its operators' port is.
+    /// The address of its admin port.
     pub admin: String,
 }
 
-/// How a node stands in consensus. Indexes are those of log entries, `None` for none.
+/// A node's Raft status. Entries are given by log index, with `None` for no entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// The node.
     pub node_id: NodeId,
-    /// Its disk; none while unformed.
+    /// Its disk id, once it has a log.
     pub disk_id: Option<DiskId>,
     /// Its cluster; none until the first command is applied.
     pub cluster_id: Option<ClusterId>,
-    /// Its part.
+    /// Its role.
     pub role: NodeRole,
     /// The term.
     pub term: u64,
-    /// Who leads; none where it was not heard lately.
+    /// The leader, if this node has heard from it recently.
     pub leader_id: Option<NodeId>,
     /// The last entry of its log.
     pub last_log: Option<u64>,
-    /// The last entry known to be decided.
+    /// The last entry known to be committed.
     pub committed: Option<u64>,
     /// The last entry applied.
     pub applied: Option<u64>,
@@ -161,9 +162,9 @@ impl Status {
 }
 
 impl crate::cluster::shared::Shared {
-    /// How a node stands that waits to be vouched for.
+    /// The status of a node that has not passed the rejoin check yet.
     pub(crate) fn rejoining_status(&self) -> Status {
-        // Its own cluster is silent, and another has it as a member.
+        // Its own cluster isn't answering, and another cluster lists it as a member.
         let is_claimed = self.standing.lock().claimed_by.is_some();
         let role = if is_claimed { NodeRole::WaitingForReplace } else { NodeRole::Follower };
         let outside = Status::outside(self.options.node_id, role);
@@ -189,7 +190,7 @@ impl crate::cluster::shared::Shared {
     }
 }
 
-/// How this node stands.
+/// The status of a node whose Raft core is running.
 pub(crate) fn status(running: &Running) -> Status {
     let metrics = running.raft.metrics();
     let metrics = metrics.borrow_watched();
@@ -226,7 +227,7 @@ pub(crate) fn status(running: &Running) -> Status {
             (_, ServerState::Follower | ServerState::Shutdown) => NodeRole::Follower,
         },
         term: metrics.current_term,
-        // The core names the last one for as long as no other is elected, gone or not.
+        // openraft keeps naming the last leader until another is elected, even if it is down.
         leader_id: metrics.current_leader.filter(|leader| running.members.is_heard(*leader)),
         last_log: metrics.last_log_index,
         committed: index(&metrics.local_committed),
@@ -271,7 +272,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_is_a_voter_once_the_change_that_makes_it_one_is_through() {
+    fn a_member_counts_as_a_voter_only_after_joint_consensus_ends() {
         let nodes: BTreeMap<NodeId, Member> = (1..=4).map(|node| (node, Member::default())).collect();
         let (before, after) = (BTreeSet::from([1, 3]), BTreeSet::from([1, 2, 3]));
         let between = Membership::new(vec![before, after.clone()], nodes.clone()).unwrap();

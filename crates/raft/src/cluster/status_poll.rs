@@ -1,4 +1,5 @@
-//! The round in which a node asks every member how it stands, and what it says of itself.
+//! Peer status poll. Once a second, each node exchanges a [`Hello`] message with every member. The rejoin check,
+//! cluster time, rollback detection and the status API all rely on these reports.
 
 use std::{
     sync::{Arc, Weak, atomic::Ordering},
@@ -29,7 +30,8 @@ use crate::{
 };
 
 impl Shared {
-    /// Which cluster this node is in or promised to, and under which disk.
+    /// This node's identity for envelopes: the cluster that it belongs to or is reserved for, and its node and disk
+    /// ids.
     pub(crate) fn ends(&self) -> (ClusterId, End) {
         let node_id = self.options.node_id;
         if let Some(running) = &*self.running.load() {
@@ -53,7 +55,7 @@ impl Shared {
         }
     }
 
-    /// What this node says of itself to another.
+    /// Builds this node's status message for the node `to`.
     pub(crate) fn hello(&self, to: NodeId) -> (ClusterId, End, Hello) {
         let (cluster_id, from) = self.ends();
         let mut hello = Hello {
@@ -112,7 +114,7 @@ impl Shared {
         }
     }
 
-    /// Another cluster has this node as a member: whoever looks after it is told, once.
+    /// Logs an error, once, if a foreign cluster addresses this node as one of its members.
     fn note_claim(&self, envelope: &Envelope, hello: &Hello) {
         let (own, _) = self.ends();
         let is_claimed = envelope.cluster_id != own
@@ -131,7 +133,7 @@ impl Shared {
         }
     }
 
-    /// Another node has told how it stands.
+    /// Handles the status message in an incoming poll.
     pub(crate) fn heard(&self, envelope: &Envelope, hello: Hello) {
         self.note_claim(envelope, &hello);
         let Some(membership) = self.membership().filter(|_| envelope.cluster_id == self.ends().0) else { return };
@@ -160,7 +162,7 @@ impl Shared {
         }
     }
 
-    /// Asks every member once, all at the same time.
+    /// Polls all members concurrently, once.
     async fn round(&self) {
         let Some(running) = self.running.load_full() else { return };
         let records = Arc::clone(&self.records);
@@ -170,7 +172,7 @@ impl Shared {
         self.peers.tracker.keep(|node| members.contains_key(&node));
         self.peers.history.retain(|end| members.get(&end.node_id).is_some_and(|member| member.disk_id == end.disk_id));
         let settling = Arc::clone(&running);
-        // It waits for a quorum, and nobody waits for it.
+        // Spawned, because it waits for a quorum and must not delay the poll.
         tokio::spawn(async move {
             settling.changes.settle().await;
             settling.proposals.raise_feature_level().await;
@@ -198,7 +200,7 @@ impl Shared {
                 }
                 Ok(hello) if is_member => {
                     self.peers.book.understands(node, hello.peer_version);
-                    // Its clock was read somewhere between question and answer.
+                    // Assume that the member read its clock halfway through the round trip.
                     let at = self.options.clock.monotonic().saturating_sub(round_trip / 2);
                     self.peers.tracker.note_answer(node, round_trip, hello.wall);
                     if hello.cluster_time != Time::default() {
@@ -211,7 +213,7 @@ impl Shared {
                     self.peers.tracker.note(at, &envelope, hello);
                 }
                 Ok(hello) => {
-                    // What is of another cluster takes no part in this one, whatever it does there.
+                    // A node of another cluster can't serve as this member, whatever its state is there.
                     let is_elsewhere =
                         ![running.identity.cluster_id, ClusterId::default()].contains(&envelope.cluster_id);
                     let state = if is_elsewhere { NodeState::WaitingForReplace } else { hello.state };
@@ -234,7 +236,7 @@ fn measured_by(leader: &Hello) -> Option<Time> {
     measured.or(is_older.then_some(leader.cluster_time))
 }
 
-/// Whether what this member says means that this node was removed.
+/// Whether this member's status shows that this node was removed from the cluster.
 fn is_removed(running: &Running, by: NodeId, hello: &Hello) -> bool {
     let metrics = running.raft.server_metrics();
     let metrics = metrics.borrow_watched();
@@ -260,8 +262,11 @@ fn fill(running: &Running, hello: &mut Hello) {
     }
 }
 
-/// Whether a membership that `by` tells of, in which this node is not, is newer than the one that has taken it in. Of one that
-/// this node has not learnt yet only the present leader surely knows: others may be behind, as this node is.
+/// Whether the membership that `by` reports shows that this node was removed: it lacks the node, and is at least as new
+/// as the node's own.
+///
+/// If this node's own membership doesn't list its disk yet, it is still catching up, and it believes only the current
+/// leader. Other members may be lagging too.
 fn is_left_out(identity: &Identity, own: &StoredMembership, vote: Vote, by: NodeId, hello: &Hello) -> bool {
     let told = &hello.membership;
     let is_newer = hello.state == NodeState::Active && own.log_id().is_some() && told.log_id() >= own.log_id();
@@ -270,7 +275,7 @@ fn is_left_out(identity: &Identity, own: &StoredMembership, vote: Vote, by: Node
     is_newer && (was_in || leads) && told.membership().get_node(&identity.node_id).is_none() && !hello.denies_removal()
 }
 
-/// Asks all members once a second, or when asked to; until the node is gone.
+/// Background task that polls all members once a second, and on demand.
 pub(crate) async fn rounds(shared: Weak<Shared>) {
     let mut awaited = None;
     loop {
@@ -285,12 +290,13 @@ pub(crate) async fn rounds(shared: Weak<Shared>) {
             }
         }
         let Some(wanted) = shared.upgrade().map(|shared| Arc::clone(&shared.peers)) else { return };
-        // Being asked for it is the other reason to begin.
+        // Start the next round early if one is requested.
         let _ = tokio::time::timeout_at(next, wanted.tracker.wanted.notified()).await;
     }
 }
 
-/// Notes in the log what members have acknowledged, at most so late.
+/// Background task that periodically saves what the members have acknowledged, and the member list. It also stops the
+/// node if the cluster's feature level is too high for it.
 pub(crate) async fn marks(shared: Weak<Shared>) {
     loop {
         tokio::time::sleep(Duration::from_millis(limits::PEER_MARKS_MS)).await;
@@ -319,7 +325,7 @@ mod tests {
     use super::*;
     use crate::base::types::{LeaderId, Member, Membership, log_id};
 
-    /// The membership that was logged at `index`, of these nodes, each with the disk of its number or the one that is named.
+    /// A membership logged at `index`, from pairs of a node id and the byte that fills its disk id.
     fn membership(index: u64, nodes: &[(NodeId, u8)]) -> StoredMembership {
         let member = |disk| Member { disk_id: DiskId([disk; 16]), ..Member::default() };
         let ids: BTreeSet<NodeId> = nodes.iter().map(|(id, _)| *id).collect();
@@ -328,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_behind_does_not_tell_a_new_disk_that_it_was_removed() {
+    fn a_lagging_member_cannot_convince_a_new_disk_that_it_was_removed() {
         let (lineage_id, cluster_id) = (LineageId([7; 16]), ClusterId([8; 16]));
         let identity = Identity { lineage_id, cluster_id, node_id: 3, disk_id: DiskId([33; 16]) };
         let vote = |term| Vote { leader_id: LeaderId { term, node_id: 1 }, committed: true };
@@ -338,12 +344,12 @@ mod tests {
             Hello { state, membership, leader, vote: Some(vote(term)), ..Hello::default() }
         };
         let is_left_out = |own: &StoredMembership, by, hello: &Hello| is_left_out(&identity, own, vote(4), by, hello);
-        // It learns the log from its beginning, and has met its disk before this one.
+        // The node is replaying the log from the start, so its membership still lists its previous disk.
         let learnt = membership(1, &[(1, 1), (2, 2), (3, 3)]);
         assert!(!is_left_out(&learnt, 2, &told(Some(1), 4)));
-        assert!(!is_left_out(&learnt, 2, &told(Some(2), 3)), "it led once");
+        assert!(!is_left_out(&learnt, 2, &told(Some(2), 3)), "a former leader is not believed");
         assert!(is_left_out(&learnt, 1, &told(Some(1), 4)));
-        // A member whose disk this was knows enough.
+        // Once its own membership lists this disk, any member with a newer one is believed.
         assert!(is_left_out(&membership(4, &[(1, 1), (2, 2), (3, 33)]), 2, &told(Some(1), 4)));
         assert!(!is_left_out(&membership(6, &[(1, 1), (2, 2), (3, 33)]), 2, &told(Some(1), 4)));
     }

@@ -1,4 +1,4 @@
-//! Zones and round-trip times as one node sees them, and what keeps it from reaching a quorum.
+//! Cluster topology as one node sees it: zones, round-trip times, and why it can't reach a quorum.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,16 +10,16 @@ use crate::{
     running::Running,
 };
 
-/// Where the members are.
+/// The members' zones and distances, and this node's view of the quorum.
 #[derive(Clone, Debug, Default)]
 pub struct Topology {
     /// This node's settings.
     pub placement: Placement,
     /// The zone that each member last reported.
     pub zones: BTreeMap<NodeId, String>,
-    /// From this node to each other member that responds.
+    /// The round-trip time to each other member that responds.
     pub round_trips: BTreeMap<NodeId, Duration>,
-    /// From this node to a majority of the voters.
+    /// The round-trip time to a majority of the voters.
     pub quorum_round_trip: Option<Duration>,
     /// The longest `quorum_round_trip` at which this node can lead with its timers.
     pub round_trip_max: Option<Duration>,
@@ -45,7 +45,7 @@ impl Topology {
         consensus.shared.peers.tracker.wanted.notify_one();
     }
 
-    /// What the node knows now. It sends no message.
+    /// The topology according to the latest status polls. It sends no message.
     pub fn of(consensus: &Consensus) -> Self {
         let (peers, own) = (&consensus.shared.peers, consensus.shared.options.node_id);
         let placement = peers.candidacy.lock().placement.clone();

@@ -1,11 +1,12 @@
-//! The rejoin check for a node that has cut a damaged tail off its log.
+//! The rejoin check for a node that has truncated (*cut*) a damaged tail off its log.
 //!
-//! A torn write and a write that was acknowledged and then damaged look the same, so the node may have lost any entries
-//! and votes. As in "Protocol-Aware Recovery for Consensus-Based Storage", the other members decide which it was.
+//! A torn write looks the same as a write that was acknowledged and later corrupted, so the node may have lost entries
+//! and votes that others rely on. As in "Protocol-Aware Recovery for Consensus-Based Storage", it finds out from the
+//! other members.
 //!
 //! - T1. The node stays out of Raft until it has a [`bound`] on what it may have acknowledged.
 //! - T2. It saves the bound's vote first, so it follows no leader that it may have helped to depose.
-//! - T3. Until its log reaches the bound's, it supports no candidate with less, including itself.
+//! - T3. Until its log reaches the bound, it votes for no candidate whose log is behind the bound, including itself.
 //! - T4. The record of the cut stays on disk until then, so a restart repeats the check.
 //!
 //! A node answers others while it waits, so a cluster in which every tail is torn starts by itself.
@@ -54,8 +55,9 @@ fn leads(node: NodeId, hello: &Hello) -> bool {
 /// A vote and a log position at least as high as any that a quorum has reached with this node's help. Without enough
 /// answers, returns the voters that are missing.
 ///
-/// Every other voter must answer, unless half of them all follow a leader that answers: any later leader would have needed
-/// one of their votes. That holds only once `old_elections_are_over`, because a missing candidate may hold the lost vote.
+/// Every other voter must answer, unless a leader answers, and it and its followers are at least half of the voters:
+/// any later leader would have needed one of their votes. That shortcut applies only once `old_elections_are_over`,
+/// because a candidate that hasn't answered may hold the lost vote.
 pub(super) fn bound(
     node: &Rejoining,
     said: &BTreeMap<NodeId, PeerReport>,
@@ -87,7 +89,7 @@ pub(super) fn bound(
     if missing.is_empty() || (has_leader && old_elections_are_over) { Ok(bound) } else { Err(missing) }
 }
 
-/// T2. Only the leader itself may say that it was elected, so the vote is saved as uncommitted.
+/// Saves the bound's vote (T2), as uncommitted: only the leader itself may announce that it was elected.
 pub(super) async fn adopt_vote(mut log: LogStore, vote: Option<Vote>) -> std::io::Result<()> {
     match vote.map(|vote| Vote { committed: false, ..vote }) {
         Some(vote) if Some(vote) > log.vote() => log.save_vote(&vote).await,
@@ -102,7 +104,7 @@ impl Options {
     }
 }
 
-/// Ends T3 and T4 once the log has caught up.
+/// Background task that lifts T3 and T4 once the log has caught up.
 pub(super) async fn catch_up(shared: Weak<Shared>, mut node: Rejoining) {
     while let Some(shared) = shared.upgrade() {
         let Some(running) = shared.running.load_full().filter(|running| running.identity == node.identity) else {

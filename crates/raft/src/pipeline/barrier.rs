@@ -1,5 +1,7 @@
-//! The barrier in front of linearizable reads. Readers that wait together share one: a barrier that begins after a reader
-//! came covers it. Between distant nodes barriers overlap, so that a reader doesn't wait for an earlier one.
+//! Read barrier for linearizable reads, using Raft's ReadIndex protocol.
+//!
+//! Concurrent readers are batched: a barrier covers every reader that arrived before it began. If the nodes are far
+//! apart, barriers overlap, so that a reader doesn't have to wait for an earlier one to finish.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,28 +21,28 @@ use crate::{
     pipeline::{forward::Forward, leadership::Lead, propose::unavailable, read_index},
 };
 
-/// How long one barrier takes at most.
+/// The timeout of one barrier.
 const AT_MOST: Duration = Duration::from_millis(limits::READ_BARRIER_MS / 2);
-/// Barriers that start within one round trip, at most. With [`AT_MOST`] it bounds those in flight.
+/// The maximum number of barriers started per round trip. Together with [`AT_MOST`], it bounds those in flight.
 const PER_ROUND_TRIP: u32 = 8;
 /// How long [`Barrier::failure`] reports a failure.
 const FAILURE_TTL: Duration = Duration::from_secs(5);
 
-/// What came of a barrier, once it is over.
+/// A barrier's read index or error. `None` while it is running.
 type Outcome = Option<Result<u64, Refusal>>;
-/// Of the barrier that begins next. Its readers wait there themselves: no queue holds them, and none has a timer of its own.
+/// The outcome of the next barrier to start. Readers wait on it directly, so they need no queue and no timers.
 type Next = Arc<Mutex<watch::Receiver<Outcome>>>;
 
-/// The readers' end.
+/// The readers' handle.
 pub(crate) struct Barrier {
     next: Next,
     wanted: mpsc::Sender<()>,
-    /// Of the newest barrier that has ended: when it began, and why it failed.
+    /// When the newest finished barrier began, and its error if it failed.
     last: Arc<Mutex<(Instant, Option<Refusal>)>>,
 }
 
 impl Barrier {
-    /// The barrier, and the task that works it until the readers' end is gone.
+    /// Returns the handle, and a task that runs barriers until the handle is dropped.
     pub(crate) fn new(forward: Arc<Forward>) -> (Self, impl Future<Output = ()> + Send) {
         let measured = Arc::clone(&forward);
         Self::of(move || spacing(&measured), move || pass(Arc::clone(&forward)))
@@ -72,7 +74,8 @@ impl Barrier {
                     Some(()) = in_flight.next() => continue,
                     wish = wish => if wish.is_none() { return },
                 }
-                // Whoever comes from here on may have come too late for this one.
+                // Readers that arrive from now on must wait for the next barrier, because this one may begin before
+                // them.
                 let (following, told) = watch::channel(None);
                 *next.lock() = told;
                 let readers = std::mem::replace(&mut tell, following);
@@ -99,14 +102,14 @@ impl Barrier {
         failure.filter(|_| began.elapsed() < FAILURE_TTL)
     }
 
-    /// Returns once the state applied here holds everything that was answered, anywhere, before this call: the entry at
-    /// the index that is returned.
+    /// Returns once this node has applied every command that any node had answered before this call. The result is the
+    /// read index.
     pub(crate) async fn pass(&self) -> Result<u64, Refusal> {
         if planted!(StaleRead) {
             return Ok(0);
         }
         let mut told = self.next.lock().clone();
-        // Where it is full, the next one is wanted already.
+        // If the channel is full, the next barrier has already been requested.
         let _ = self.wanted.try_send(());
         let _ = told.changed().await;
         told.borrow().clone().unwrap_or_else(|| Err(not_in_time()))
@@ -125,7 +128,7 @@ fn not_in_time() -> Refusal {
     unavailable("timed out confirming the read with a quorum; retry")
 }
 
-/// A barrier changes nothing: it is tried until it is passed, whoever leads meanwhile.
+/// Runs one barrier. It has no side effects, so it is retried across leader changes until it passes or times out.
 async fn pass(forward: Arc<Forward>) -> Result<u64, Refusal> {
     let (forward, until) = (&*forward, Instant::now() + AT_MOST);
     loop {
@@ -172,7 +175,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn readers_share_a_barrier_that_begins_after_they_came() {
+    async fn readers_share_a_barrier_that_starts_after_they_arrive() {
         let (ends, mut begun) = (&Semaphore::new(0), 0);
         let (barrier, task) = Barrier::of(
             || AT_MOST,
@@ -218,7 +221,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_waits_for_a_barrier_that_hangs_or_is_gone() {
+    async fn readers_get_an_error_if_the_barrier_hangs_or_its_task_is_gone() {
         let (barrier, task) = Barrier::of(|| AT_MOST, std::future::pending);
         let task = tokio::spawn(task);
         let refused = || tokio::time::timeout(10 * AT_MOST, barrier.pass());

@@ -1,4 +1,5 @@
-//! Cluster time: the one clock of the records, kept by the leader and stamped into every entry.
+//! Cluster time: the replicated clock for leases and deadlines. The leader keeps it, and stamps it into every log
+//! entry, so that all nodes apply the entry at the same time whatever their own clocks show.
 //!
 //! The leader starts from the last applied time and advances it by its monotonic clock. It compares the result with the
 //! *quorum time*, the highest time that a quorum of wall clocks has reached: before its first grant, once a second while
@@ -27,11 +28,11 @@ use std::time::Duration;
 use semel_core::{id::Time, limits};
 use semel_runtime::clock::Monotonic;
 
-/// How fast time runs, in thousandths of the monotonic clock.
+/// Rates of cluster time, in thousandths of the monotonic clock's.
 const RATE_EVEN: u64 = 1000;
 const RATE_SLOW: u64 = 500;
 const RATE_FAST: u64 = 1050;
-/// The rate differs from even by this much while the wall clocks are stepped: 86 s a day.
+/// The rate changes by this much to follow a step of the wall clocks, which corrects 86 s a day.
 const RATE_STEP_CORRECTION: u64 = 1;
 /// How long that correction continues without a new comparison, ms.
 const STEP_CORRECTION_MS: u64 = 10_000;
@@ -55,14 +56,14 @@ impl ReferenceClock {
     }
 }
 
-/// What a comparison led to.
+/// The result of comparing cluster time with the wall clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Comparison {
-    /// Time goes on, at whatever rate; nothing has to be logged.
+    /// Time continues, possibly at another rate. Nothing needs to be logged.
     Runs,
-    /// Time has jumped forward by this many ms: an entry has to carry the new time into the log before any further grant.
+    /// Time has jumped forward. An entry must log the new time before any further grant.
     Jumped {
-        /// How far.
+        /// The size of the jump.
         by_ms: u64,
     },
     /// The wall clocks have stepped and time does not follow. Reported once per step.
@@ -72,10 +73,10 @@ pub(crate) enum Comparison {
 /// The cluster time of one leader's term.
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterTime {
-    /// Time at `anchored`, µs.
+    /// Cluster time at `anchored`, in µs.
     at_us: u64,
     anchored: Monotonic,
-    /// The rate until `corrected`; even after it.
+    /// The rate until `corrected`. After that it is `RATE_EVEN`.
     rate: u64,
     corrected: Monotonic,
     floor: Time,
@@ -89,13 +90,13 @@ pub(crate) struct ClusterTime {
 #[derive(Clone, Copy, Debug)]
 struct Compared {
     at: Monotonic,
-    /// How far the leader's own wall clock was ahead of time afterwards, ms.
+    /// How far the leader's wall clock was ahead of cluster time after the comparison, in ms.
     own_ahead_ms: u64,
 }
 
 impl ClusterTime {
-    /// The time of a new leader that has applied everything up to its own first entry: it goes on from `applied`, and wants
-    /// a comparison before the first grant.
+    /// Starts a new leader's time from `applied`, the time of the last entry before its term. It needs a comparison
+    /// before the first grant.
     pub(crate) fn new(applied: Time, at: Monotonic) -> Self {
         let at_us = applied.0.saturating_mul(1000);
         Self {
@@ -110,26 +111,28 @@ impl ClusterTime {
         }
     }
 
-    /// The time now.
+    /// Cluster time at the monotonic reading `at`.
     pub(crate) fn now(&self, at: Monotonic) -> Time {
         Time(self.now_us(at) / 1000).max(self.floor)
     }
 
-    /// Never lets time be below what was applied (T1).
+    /// Raises the lower bound to an applied entry's time (T1).
     pub(crate) fn applied(&mut self, time: Time) {
         self.floor = self.floor.max(time);
     }
 
-    /// Whether a grant has to wait for a comparison: there was none yet, the last is a second old, or the leader's own wall
-    /// clock has moved ahead by more than a second since. The last tells that the machine was asleep, which its monotonic
-    /// clock does not count; a wall clock that is merely wrong by a constant is not asked about again and again.
+    /// Whether a comparison is needed before the next grant: there has been none, the last is a second old, or the
+    /// leader's wall clock has since moved by more than a second relative to cluster time.
+    ///
+    /// The last case detects system sleep, which the monotonic clock doesn't count. A wall clock with a constant error
+    /// doesn't trigger it.
     pub(crate) fn wants_comparison(&self, at: Monotonic, own_wall: Time) -> bool {
         let is_old =
             |compared: Compared| at.saturating_sub(compared.at) >= Duration::from_millis(limits::TIME_COMPARE_MS);
         self.compared.is_none_or(is_old) || self.is_left_behind(at, own_wall)
     }
 
-    /// How fast time runs now, in thousandths of the monotonic clock.
+    /// The current rate, in thousandths of the monotonic clock's.
     pub(crate) fn rate(&self, at: Monotonic) -> u64 {
         if at < self.corrected { self.rate } else { RATE_EVEN }
     }
@@ -139,7 +142,8 @@ impl ClusterTime {
         self.compared.is_none()
     }
 
-    /// Whether there was no comparison yet, or the lead of the leader's wall clock has changed by over a second since.
+    /// Whether there has been no comparison yet, or the leader's wall clock has since moved by over a second relative
+    /// to cluster time.
     pub(crate) fn is_left_behind(&self, at: Monotonic, own_wall: Time) -> bool {
         let Some(compared) = self.compared else { return true };
         own_wall.since_ms(self.now(at)).abs_diff(compared.own_ahead_ms) > limits::TIME_JUMP_MS
@@ -170,7 +174,7 @@ impl ClusterTime {
             let rate = if quorum > now { RATE_EVEN + RATE_STEP_CORRECTION } else { RATE_EVEN - RATE_STEP_CORRECTION };
             (rate, STEP_CORRECTION_MS)
         } else if now > target {
-            // Half rate loses half a ms on the target with each ms.
+            // At half rate, the gap to the target shrinks by half a ms per ms.
             (RATE_SLOW, now.since_ms(target).saturating_mul(2))
         } else {
             (RATE_FAST, target.since_ms(now).saturating_mul(RATE_EVEN / (RATE_FAST - RATE_EVEN)))
@@ -189,8 +193,8 @@ impl ClusterTime {
     }
 }
 
-/// The highest time that a quorum of wall clocks has reached, in each of the sets of voters (two while a membership
-/// changes). A member that is silent has reached nothing.
+/// The highest time that a majority of the wall clocks has reached in every voter set (there are two during joint
+/// consensus). A member without a reading counts as time 0.
 pub(crate) fn quorum_time(voter_sets: &[Vec<Option<Time>>]) -> Time {
     let reached = |clocks: &Vec<Option<Time>>| {
         let mut times: Vec<Time> = clocks.iter().map(|clock| clock.unwrap_or_default()).collect();

@@ -1,10 +1,11 @@
-//! What a node takes on while disks are full.
+//! Disk-space guard: decides which writes a node accepts while disks are full.
 //!
-//! - Commands of clients are refused before they are proposed: by a leader whose own disk is short of room, or beside whom
-//!   no quorum has room. Nothing of them is in any log, so the refusal is `unavailable`.
-//! - What keeps the cluster going is proposed all the same, out of the reserve: time, memberships, deeds of operators.
-//! - A member takes a leader's entries as long as its log has room that is there already; then it turns them away, and
-//!   goes on to vote and to answer heartbeats. A leader that is short of room lets another lead that is not.
+//! - The leader refuses clients' commands before proposing them, if its own disk is low on space or too few members
+//!   have space to form a quorum. They never reach a log, so the error is `unavailable`.
+//! - Commands that keep the cluster running are still proposed, using the reserved space: ticks, membership changes and
+//!   operators' actions.
+//! - A follower accepts entries while its log has preallocated space. After that it rejects them, but still votes and
+//!   answers heartbeats. A leader that is low on space hands over to a member that isn't.
 
 use std::{sync::Arc, time::Duration};
 
@@ -25,7 +26,7 @@ use crate::{
     transport::peer_tracker::{PeerTracker, Peers},
 };
 
-/// Whether there is room, here and at the others.
+/// Tracks whether this node and a quorum have disk space.
 pub(crate) struct DiskGuard {
     pub node_id: NodeId,
     pub raft: Raft,
@@ -33,25 +34,25 @@ pub(crate) struct DiskGuard {
     pub wal: Wal,
     pub records: Arc<Records>,
     pub peers: Arc<Peers>,
-    /// Why nothing is taken on for the others' sake, as of the last look.
+    /// The error for clients if too few members had space at the last check.
     quorum: ArcSwapOption<Refusal>,
 }
 
-/// How much room a node's disk has.
+/// A node's disk space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskSpace {
-    /// Bytes that are free.
+    /// The free space.
     pub free_bytes: u64,
-    /// Bytes that are held back.
+    /// The space that must stay free for the node to accept clients' writes.
     pub reserve_bytes: u64,
-    /// Whether nothing is taken on for want of room.
+    /// Whether the node refuses writes for lack of space.
     pub is_full: bool,
 }
 
-/// Whether a command is a client's: what isn't, keeps the cluster going.
+/// Whether a command is refused on a full disk. The others are needed to keep the cluster running.
 fn is_of_client(command: &Logged) -> bool {
     let Some(command) = command.admin_command() else { return true };
-    // `Resealed` counts too: it can wait, and takes room.
+    // `Resealed` is no client's command, but it can wait, and it uses space.
     match command {
         Command::TenantOpened(_)
         | Command::SealedTenantOpened(_)
@@ -113,18 +114,18 @@ impl DiskGuard {
         Arc::new(Self { node_id, raft, space, wal, records, peers, quorum: ArcSwapOption::empty() })
     }
 
-    /// Whether this node's own disk is short of room.
+    /// Whether this node's own disk is low on space.
     pub(crate) fn is_full(&self) -> bool {
         self.space.is_short() || self.records.is_flush_deferred() || self.wal.last_room().is_some()
     }
 
-    /// The figures behind it.
+    /// This node's disk space as of the last check.
     pub(crate) fn figures(&self) -> DiskSpace {
         let (free_bytes, reserve_bytes) = (self.space.free(), self.space.reserve());
         DiskSpace { free_bytes, reserve_bytes, is_full: self.is_full() }
     }
 
-    /// Why this node takes nothing on, if it is full.
+    /// The error for writes, if this node's own disk is full.
     pub(crate) fn own_refusal(&self) -> Option<Refusal> {
         self.is_full().then(|| {
             let DiskSpace { free_bytes, reserve_bytes, .. } = self.figures();
@@ -137,30 +138,32 @@ impl DiskGuard {
         })
     }
 
-    /// Why a leader takes nothing of a client on, if there is no room for it.
+    /// The error for clients' commands, if this node or a quorum lacks space.
     pub(crate) fn refusal(&self) -> Option<Arc<Refusal>> {
         self.own_refusal().map(Arc::new).or_else(|| self.quorum.load_full())
     }
 
-    /// Whether a command is to be refused with it. Where so many bytes are more than the log has room for, each is.
+    /// Whether [`Self::refusal`] applies to this command. Once the log has no space left at all, it applies to every
+    /// one.
     pub(crate) fn refuses(&self, command: &Logged) -> bool {
         is_of_client(command) || !self.takes(0)
     }
 
-    /// Whether entries of so many bytes find room that is there already, in the log and in memory.
+    /// Whether `bytes` of entries fit in the log's preallocated space, and the store has memory to apply them.
     pub(crate) fn takes(&self, bytes: usize) -> bool {
         let fits = self.wal.last_room().is_none_or(|left| left > bytes as u64);
         fits && (self.records.has_room() || !self.records.is_flush_deferred())
     }
 
-    /// Looks at this disk and at what the others tell of theirs.
+    /// Checks this node's disk, and the members' reports of theirs.
     pub(crate) async fn look(self: &Arc<Self>) {
         let this = Arc::clone(self);
         blocking(move || this.space.look()).await;
         self.quorum.store(self.quorum_refusal().map(Arc::new));
     }
 
-    /// Entries that a quorum can't take are never decided. Asked only where somebody is known to be full.
+    /// Refuses if too few voters have space, because their entries could never commit. It applies only if at least one
+    /// has reported a full disk, so that a plain outage gets its own error.
     fn quorum_refusal(&self) -> Option<Refusal> {
         let tracker = &self.peers.tracker;
         let metrics = self.raft.server_metrics();

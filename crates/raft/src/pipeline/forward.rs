@@ -1,11 +1,12 @@
-//! What a node does that does not lead: it asks the leader.
+//! Request forwarding: a follower sends commands, read barriers and membership changes to the leader.
 //!
 //! # Invariants
 //!
-//! - F1. Commands that may have been heard are never sent again: what became of them is `result_unknown`. Only what was not
-//!   sent, or what a node that does not lead has turned away, goes to the next leader.
-//! - F2. What was asked is never asked on: a node that is asked and does not lead says so.
-//! - F3. An answer is given only after this node has applied what it is based on.
+//! - F1. A command that the leader may have received is never sent again, because it could be applied twice. Its caller
+//!   gets `result_unknown`. Only a command that was not sent, or that a non-leader rejected, is retried with the next
+//!   leader.
+//! - F2. A request is forwarded at most one hop. A node that receives one and is not the leader says so.
+//! - F3. A result is returned only after this node has applied the entries that it is based on.
 
 use std::{sync::Arc, time::Duration};
 
@@ -36,7 +37,7 @@ use crate::{
     },
 };
 
-/// The way to whoever leads.
+/// The client for forwarding requests to the current leader.
 pub(crate) struct Forward {
     pub raft: Raft,
     pub leadership: Arc<Leadership>,
@@ -54,14 +55,14 @@ pub(crate) fn left(until: Instant) -> Duration {
 }
 
 impl Forward {
-    /// The member of this id, as last logged.
+    /// Looks up a node in the latest membership.
     pub(crate) fn member(&self, node: NodeId) -> Option<Member> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         metrics.membership_config.membership().get_node(&node).cloned()
     }
 
-    /// The way to a member.
+    /// A client for this member.
     pub(crate) fn client(&self, node: NodeId) -> Option<MemberClient> {
         let member = self.member(node)?;
         let from = End { node_id: self.identity.node_id, disk_id: self.identity.disk_id };
@@ -69,17 +70,17 @@ impl Forward {
         Some(self.peers.book.member(self.identity.cluster_id, from, to, &member.peer_addr))
     }
 
-    /// Whether a quorum has followed this leader lately. One that has no quorum takes nothing on.
+    /// Whether a quorum has recently acknowledged this leader. A leader without a quorum refuses requests.
     pub(crate) fn has_quorum(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let own = self.identity.node_id;
-        // Asked by every command: nothing is collected here.
+        // Every command calls this, so avoid allocating.
         if metrics.membership_config.membership().get_joint_config().iter().all(|set| set.iter().eq([&own])) {
             return true;
         }
         let is_lately = |age| age <= self.election_max;
-        // A leader was just elected by a quorum.
+        // A recent election also shows a quorum.
         metrics.last_quorum_acked.is_some_and(|at| is_lately(at.elapsed()))
             || self.leadership.led_for().is_some_and(is_lately)
     }
@@ -104,7 +105,7 @@ impl Forward {
         self.election_max / 4
     }
 
-    /// Who leads, waited for a while.
+    /// Waits up to `at_most` for a leader. Fails if this node leads but has lost its quorum.
     pub(crate) async fn lead(&self, at_most: Duration) -> Result<Lead, Refusal> {
         match self.leadership.lead(at_most).await? {
             Lead::Here if !self.has_quorum() => Err(unavailable("the leader has lost contact with a quorum")),
@@ -121,8 +122,8 @@ impl Forward {
         })
     }
 
-    /// Asks the leader, and whoever leads next, until `at_most` is over. The answer is `None` where this node leads.
-    /// What isn't repeatable is asked again only where it was not heard.
+    /// Sends a request to the leader, retrying across leader changes for up to `at_most`. Returns `None` if this node
+    /// is the leader. Unless `is_repeatable`, it retries only if the request was certainly not executed.
     pub(crate) async fn ask(
         &self,
         asked: &Asked,
@@ -176,8 +177,7 @@ impl Forward {
         }
     }
 
-    /// Sends commands to the leader, each in its encoding without a version byte. Where the answer is an error, it is that
-    /// of all of them.
+    /// Forwards commands, each encoded without its version byte, to the leader. An `Err` applies to all of them.
     pub(crate) async fn propose(&self, commands: &[Bytes], until: Instant) -> Result<Answers, Refusal> {
         if left(until).is_zero() {
             return Err(unavailable("timed out waiting for earlier commands; retry"));
@@ -192,7 +192,8 @@ impl Forward {
                 match client.propose(encode_propose(left(until), commands), left(until)).await {
                     Ok(told) => match Told::<(u64, Answers)>::decode(&told) {
                         Ok(Told::Done((index, answers))) if answers.len() == commands.len() => {
-                            // It is decided all the same where this node doesn't come after in time (F3 is for reads).
+                            // The commands are committed, so return their results even if this node doesn't catch up in
+                            // time. F3 is strict only for reads.
                             let _ = self.applied_here(index, left(until)).await;
                             return Ok(answers);
                         }
@@ -216,7 +217,7 @@ impl Forward {
     }
 }
 
-/// Whether it was turned away before anything was done.
+/// Whether the receiver rejected the request without executing it.
 fn is_refused(error: &LinkError) -> bool {
     matches!(error, LinkError::Refused { .. })
 }

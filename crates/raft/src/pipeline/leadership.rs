@@ -1,4 +1,4 @@
-//! Who leads, and what time it is.
+//! Leadership tracking: which node is the leader, and cluster time during this node's terms.
 
 use std::{
     sync::{
@@ -33,12 +33,12 @@ use crate::{
     transport::peer_tracker::Peers,
 };
 
-/// Who leads, as this node knows it.
+/// This node's view of who leads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Role {
-    /// This node leads, in this term.
+    /// This node's term, if it is the leader.
     pub leading: Option<LeaderId>,
-    /// The leader, whoever it is.
+    /// The current leader, which may be this node.
     pub leader: Option<NodeId>,
 }
 
@@ -47,11 +47,11 @@ pub(crate) struct Role {
 pub(crate) enum Lead {
     /// It is this node.
     Here,
-    /// It is another.
+    /// It is this other node.
     There(NodeId),
 }
 
-/// The time of this node's present term as leader, if it has one.
+/// The cluster time of this node's latest term as leader.
 struct Term {
     leader: LeaderId,
     time: ClusterTime,
@@ -59,7 +59,7 @@ struct Term {
     unconfirmed: Option<Unconfirmed>,
 }
 
-/// A comparison that has jumped over a stop. It counts once the log has that stop (T5).
+/// A jump of cluster time over a stop of the cluster. It takes effect only once that stop is logged (T5).
 pub(crate) struct Jump {
     pub leader: LeaderId,
     /// The time at which the stop ended.
@@ -68,15 +68,15 @@ pub(crate) struct Jump {
     time: ClusterTime,
 }
 
-/// What the leader does about time before its next entry.
+/// The result of timestamping the leader's next entry.
 pub(crate) enum Stamp {
     /// The entry gets this term and time.
     At(LeaderId, Time),
-    /// It first logs a stop, and then calls [`Leadership::follow`].
+    /// The leader must first log a stop, and then call [`Leadership::follow`].
     Stopped(Jump),
 }
 
-/// Follows who leads, and keeps cluster time while this node does.
+/// Tracks the leader, and keeps cluster time while this node leads.
 pub(crate) struct Leadership {
     node_id: NodeId,
     clock: Arc<dyn Clock>,
@@ -87,15 +87,15 @@ pub(crate) struct Leadership {
     peers: Arc<Peers>,
     role: watch::Sender<Role>,
     term: Mutex<Option<Term>>,
-    /// Since when this node leads.
+    /// When this node became the leader.
     led_since: Mutex<Option<Monotonic>>,
-    /// The latest time that a leader has told, ms: what was read here before is not read again as of earlier.
+    /// The highest time that a leader has sent with a read barrier, in ms. It keeps time from going back between reads.
     learnt: AtomicU64,
-    /// The time that a leader told last, and when.
+    /// The last time that a leader reported, and when it arrived.
     told: Mutex<Option<(Time, Monotonic)>>,
-    /// When a leader has last done what only a leader of a quorum can.
+    /// When a read barrier last showed that the leader has a quorum.
     confirmed: Mutex<Option<Monotonic>>,
-    /// The last leader that was known, and how often that became another.
+    /// The last known leader. `changes` counts how often it has changed.
     last_leader: Mutex<Option<NodeId>>,
     changes: AtomicU64,
 }
@@ -133,13 +133,13 @@ impl Leadership {
         *self.role.borrow()
     }
 
-    /// Tells when that changes.
+    /// Subscribes to changes of the role.
     pub(crate) fn roles(&self) -> watch::Receiver<Role> {
         self.role.subscribe()
     }
 
-    /// Whether an entry is wanted for time's sake alone: this node leads and has stamped nothing yet, or its wall clock
-    /// has moved ahead of time since the last comparison, as after a sleep of the machine.
+    /// Whether this leader needs a tick just to log the time: it has stamped no entry yet, or its wall clock has moved
+    /// relative to cluster time since the last comparison, as after system sleep.
     pub(crate) fn wants_entry(&self) -> bool {
         let Some(leader) = self.role().leading else { return false };
         let (at, wall) = (self.clock.monotonic(), self.clock.wall());
@@ -149,18 +149,18 @@ impl Leadership {
         }
     }
 
-    /// While this node leads and keeps the time: how far the members' wall clocks are ahead of it (R27).
+    /// On the leader: how far the slowest and the fastest of the members' wall clocks are ahead of cluster time (R27).
     pub(crate) fn leads(&self) -> Option<Leads> {
         let leader = self.role().leading?;
         let (at, wall) = (self.clock.monotonic(), self.clock.wall());
-        // Clocks that are in question are not logged: R27 would count what they show even after they are corrected.
+        // Don't log unconfirmed clocks: R27 would count their readings even after they are corrected.
         let keeps_time = |term: &&Term| term.leader == leader && term.unconfirmed.is_none();
         let now = self.term.lock().as_ref().filter(keeps_time)?.time.now(at);
         let (slowest, fastest) = self.peers.tracker.wall_bounds(wall);
         Some(Leads { least_ms: ahead_ms(slowest, now), most_ms: ahead_ms(fastest, now) })
     }
 
-    /// Notes who leads now.
+    /// Records the current leader.
     pub(crate) fn set_role(&self, role: Role) {
         if role.leading != self.role().leading {
             *self.led_since.lock() = role.leading.map(|_| self.clock.monotonic());
@@ -173,19 +173,19 @@ impl Leadership {
         self.role.send_if_modified(|known| std::mem::replace(known, role) != role);
     }
 
-    /// How fast time runs, in thousandths, while this node leads and keeps it.
+    /// On the leader: the rate of cluster time, in thousandths of the monotonic clock's.
     pub(crate) fn time_rate(&self) -> Option<u64> {
         let leader = self.role().leading?;
         let term = self.term.lock();
         term.as_ref().filter(|term| term.leader == leader).map(|term| term.time.rate(self.clock.monotonic()))
     }
 
-    /// How often another node than before was seen to lead.
+    /// The number of leader changes that this node has seen.
     pub(crate) fn changes(&self) -> u64 {
         self.changes.load(Ordering::Relaxed)
     }
 
-    /// For how long this node has led.
+    /// How long this node has been the leader.
     pub(crate) fn led_for(&self) -> Option<Duration> {
         let since = *self.led_since.lock();
         since.map(|since| self.clock.monotonic().saturating_sub(since))
@@ -196,20 +196,20 @@ impl Leadership {
         *self.told.lock() = Some((time, self.clock.monotonic()));
     }
 
-    /// A leader has told its time: from now on this node's is not below it.
+    /// Records the time that the leader sent with a read barrier. This node's time never falls below it again.
     pub(crate) fn learn(&self, time: Time) {
         self.hear(time);
         *self.confirmed.lock() = Some(self.clock.monotonic());
         self.learnt.fetch_max(time.0, Ordering::AcqRel);
     }
 
-    /// Whether a leader was seen to lead a quorum within this time.
+    /// Whether a read barrier has confirmed the leader `within` this time.
     pub(crate) fn was_confirmed(&self, within: Duration) -> bool {
         let at = *self.confirmed.lock();
         at.is_some_and(|at| self.clock.monotonic().saturating_sub(at) <= within)
     }
 
-    /// Who leads, waited for a while. Where none is found, the caller is refused.
+    /// Waits up to `at_most` for a leader, and refuses if there is none.
     pub(crate) async fn lead(&self, at_most: Duration) -> Result<Lead, Refusal> {
         if self.role.borrow().leading.is_some() {
             return Ok(Lead::Here);
@@ -227,8 +227,8 @@ impl Leadership {
         }
     }
 
-    /// The time of the records: the leader's while this node leads; elsewhere the last applied, or what a leader has told
-    /// since. Never below the last applied.
+    /// Cluster time. On the leader it is current. On a follower it is the last applied time, or a later one from a read
+    /// barrier. It is never below the last applied time.
     pub(crate) fn now(&self) -> Time {
         let applied = self.progress.applied_time().max(Time(self.learnt.load(Ordering::Acquire)));
         match &*self.term.lock() {
@@ -246,12 +246,12 @@ impl Leadership {
         self.now().max(heard.unwrap_or_default())
     }
 
-    /// How far this node's wall clock is ahead of the records' time, ms.
+    /// How far this node's wall clock is ahead of cluster time, in ms.
     pub(crate) fn clock_offset_ms(&self) -> i64 {
         self.offset_ms(self.clock.wall())
     }
 
-    /// How far a wall clock is ahead of the records' time, ms.
+    /// How far a wall-clock reading is ahead of cluster time, in ms.
     pub(crate) fn offset_ms(&self, wall: Time) -> i64 {
         ahead_ms(wall, self.estimated_now())
     }
@@ -275,7 +275,7 @@ impl Leadership {
         Ok(Stamp::At(leader, if planted!(LeaderStampsWallClock) { wall } else { term.time.now(at) }))
     }
 
-    /// Lets time jump over a stop that the log has, and returns the time now.
+    /// Lets time jump over a stop that has been logged, and returns the current time.
     pub(crate) fn follow(&self, jump: Jump) -> Time {
         let now = jump.time.now(self.clock.monotonic());
         if let Some(term) = self.term.lock().as_mut().filter(|term| term.leader == jump.leader) {
@@ -308,7 +308,7 @@ impl Leadership {
         followed.map(drop).map_err(|_| unavailable("the new leader has not compared the clocks yet; retry"))
     }
 
-    /// A leader has told its measured time.
+    /// Adopts the measured time that the leader has reported.
     pub(crate) fn copy_measured(&self, measured: Time) {
         if self.role().leading.is_none() {
             self.measured.set(measured);
@@ -332,13 +332,14 @@ impl Leadership {
         };
         let comparison = time.compare(at, wall, quorum, reference);
         let now = time.now(at);
-        // Without a quorum's clocks, only its own can show a new leader that its grants would be dated far too early.
+        // Without a quorum's clock readings, a new leader checks its own wall clock. Nothing else could show that it
+        // would date its grants far too early.
         match self.measured.stop_ms(before, if is_first && !has_quorum { wall } else { now }) {
             Err(unconfirmed) => {
                 if term.unconfirmed.replace(unconfirmed).is_none() {
                     tracing::error!("{}", time_unconfirmed(unconfirmed).detail);
                 }
-                // Like a new leader's time, it wants a comparison before every entry.
+                // Reset it like a new leader's time, so that the clocks are compared again before every entry.
                 term.time = ClusterTime::new(before, at);
                 return None;
             }
@@ -383,7 +384,8 @@ impl Leadership {
         Some(time.plus_ms(u64::try_from(since.as_millis()).unwrap_or(u64::MAX)))
     }
 
-    /// A new leader's time goes on from what is applied, so everything that earlier leaders have stamped must be.
+    /// Starts the cluster time of a new term. It continues from the applied time, so first wait until all entries of
+    /// earlier leaders are applied.
     async fn begin(&self, raft: &Raft, leader: LeaderId) -> Result<(), Refusal> {
         let not_yet = |_| unavailable("the new leader has not applied everything yet");
         let linearizer = raft.get_read_linearizer(ReadPolicy::ReadIndex).await.map_err(|_| not_yet(()))?;
@@ -396,8 +398,8 @@ impl Leadership {
         Ok(())
     }
 
-    /// Waits a while until a quorum's clocks are known: a new leader compares before its first grant, and where few have
-    /// told their time it would find it earlier than it is.
+    /// Waits briefly for clock readings from a quorum. A new leader compares clocks before its first grant, and with
+    /// too few readings the quorum time would be too early.
     async fn hear_clocks(&self, raft: &Raft) {
         let until = tokio::time::Instant::now() + Duration::from_millis(limits::PEER_ANSWER_MS);
         let is_known = || {

@@ -1,5 +1,6 @@
-//! Keeps a node's *measured time*: cluster time as far as it is known without a wall clock. That is the last cluster time
-//! that the node knew, plus its running time since. What the wall clocks show beyond it is a stop.
+//! Measures the downtime of a whole cluster. A node's *measured time* is cluster time as far as it is known without a
+//! wall clock: the last cluster time that the node knew, plus its uptime since. Whatever the wall clocks show beyond
+//! that is a *stop*.
 //!
 //! The leader sets it at each comparison of the clocks, and the followers copy the leader's. A file keeps it across
 //! restarts. The log can't do that, because an idle cluster writes no entries.
@@ -29,9 +30,10 @@ use crate::{
 
 const FILE: &str = "measured-time";
 const FILE_BYTES_MAX: usize = 128;
-/// A restart counts up to this much more than the stop, and what a power loss drops.
+/// How often the file is written. A restart can overestimate the stop by this much, plus any writes that a power loss
+/// drops.
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
-/// An earlier cluster time is that of a new cluster whose leader has not heard a quorum's clocks yet.
+/// Cluster time below this is unset: the cluster is new, and its leader has no quorum of clock readings yet.
 const UNSET_TIME_MAX: Time = Time(24 * 3600 * 1000);
 
 /// This node's measured time.
@@ -43,7 +45,7 @@ pub(crate) struct MeasuredTime {
 }
 
 impl MeasuredTime {
-    /// Goes on from what the node has saved.
+    /// Loads the saved measured time, if there is one.
     pub(crate) async fn load(file: File, clock: Arc<dyn Clock>) -> Arc<Self> {
         let (saved, file) = blocking(move || (file.read(), file)).await;
         let this = Self { clock, last: Mutex::default(), jumped: Notify::new(), file };
@@ -65,8 +67,9 @@ impl MeasuredTime {
         }
     }
 
-    /// The length of the stop if cluster time moves from `now` to `shown`, ms, unless that needs a confirmation. What
-    /// the log has passed is no stop any more, even if this node has not heard from the leader that passed it.
+    /// The length of the stop in ms if cluster time moves from `now` to `shown`, or an error if that needs a
+    /// confirmation. Time that the log has already reached isn't counted, even if this node never heard from the leader
+    /// that logged it.
     pub(crate) fn stop_ms(&self, now: Time, shown: Time) -> Result<u64, Unconfirmed> {
         let measured = self.now().unwrap_or(if now < UNSET_TIME_MAX { shown } else { now });
         long_stop::check(measured.max(now), shown)
@@ -128,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_is_read_only_if_it_is_whole_and_this_clusters() {
+    fn the_file_is_ignored_if_it_is_damaged_or_from_another_cluster() {
         let dir = tempfile::tempdir().unwrap();
         let file = |id| File::new(Arc::new(OsDisk), dir.path(), ClusterId([id; 16]));
         assert_eq!(file(1).read(), None);

@@ -8,8 +8,8 @@
 //!
 //! - P1. Errors are truthful: `unavailable` only for a command that was not and will not be appended, `result_unknown`
 //!   for every other command without a result.
-//! - P2. A queued command is proposed even if its caller has left. Only its own time-out withdraws it, and only while it
-//!   is queued.
+//! - P2. A queued command is proposed even if its caller has disconnected. Only its own timeout withdraws it, and only
+//!   while it is still queued.
 //! - P3. A tenant's commands that were queued together are applied in order, whichever node leads.
 
 mod fair;
@@ -75,7 +75,7 @@ pub(crate) fn unknown(detail: &'static str) -> Refusal {
     Refusal::new(Code::ResultUnknown, detail).retry_after_ms(limits::RETRY_AFTER_UNAVAILABLE_MS)
 }
 
-/// The task that proposes.
+/// The task that turns queued commands into log entries or forwarded messages.
 pub(crate) struct Proposer {
     raft: Raft,
     room: Arc<DiskGuard>,
@@ -84,7 +84,7 @@ pub(crate) struct Proposer {
     queue: Receiver,
     propose_timeout: Duration,
     metrics: Arc<Metrics>,
-    /// Becomes true when nothing more is to be queued.
+    /// Becomes true when the node shuts down.
     stopped: watch::Receiver<bool>,
 }
 
@@ -128,7 +128,8 @@ impl Proposer {
         if self.leadership.role().leading.is_some() { Route::Log } else { Route::Forward }
     }
 
-    /// Follows changes of role: a deposed leader's entries keep their slots until it learns what became of them.
+    /// Waits for a free slot in the window of the current route. The route can change meanwhile, which matters because
+    /// a deposed leader's entries keep their slots until it learns whether they were committed.
     async fn route_with_slot(&self) -> Route {
         let mut roles = self.leadership.roles();
         loop {
@@ -229,8 +230,8 @@ impl Proposer {
         let reading = reading.map(Logged::from);
         let own = usize::from(reading.is_some());
         if let Some(reading) = reading {
-            // R27: it comes before the grants that depend on it, and at a later time than those that don't. Commands
-            // in an entry have no version byte.
+            // R27: the clock reading precedes the grants that depend on it, and has a later time than the grants that
+            // don't. Commands in an entry have no version byte.
             encoded.insert(0, codec::encode(&reading).slice(1..));
             commands.insert(0, Arc::new(reading));
             time = time.plus_ms(1);
@@ -275,8 +276,8 @@ impl Proposer {
         }
     }
 
-    /// R94: logs a stop in an entry of its own, and waits until that is applied. If a later entry moved time without
-    /// it, the stop would count.
+    /// R94: logs a stop in a separate entry, and waits until that is applied. If a later entry advanced time without
+    /// it, the stop would count toward deadlines.
     async fn log_stop(&self, jump: &Jump) -> Result<(), Refusal> {
         let stopped = Logged::from(Command::ClusterStopped(&ClusterStopped { ms: jump.stop_ms }));
         let encoded = codec::encode(&stopped).slice(1..);
@@ -299,7 +300,8 @@ impl Proposer {
             return;
         }
         self.metrics.forwarded_messages.inc();
-        // Messages can overtake each other, so one that continues a call waits for the previous one to end (P3).
+        // Messages can overtake each other. If one call's commands span several messages, each waits for the previous
+        // one to finish (P3).
         let (ends, this) = watch::channel(());
         let calls = commands.iter().filter_map(|queued| queued.last_message.as_ref());
         let previous: Vec<_> = calls

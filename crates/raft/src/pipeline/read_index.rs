@@ -28,7 +28,7 @@ use crate::{
 /// Below this round-trip time, a stream for each heartbeat costs more than the wait that it saves.
 pub(super) const DISTANT: Duration = Duration::from_millis(10);
 
-/// What a read must wait for, once a majority has accepted this leader in a message sent after this call (C5).
+/// Returns the read index to wait for, once a majority has accepted this leader in a message sent after this call (C5).
 pub(super) async fn confirmed(forward: &Forward, at_most: Duration) -> Option<Linearizer<Types>> {
     let direct = async {
         if forward.quorum_round_trip().is_some_and(|round_trip| round_trip >= DISTANT)
@@ -46,9 +46,10 @@ pub(super) async fn confirmed(forward: &Forward, at_most: Duration) -> Option<Li
 }
 
 pub(crate) async fn confirm_directly(forward: &Forward, at_most: Duration) -> Option<Linearizer<Types>> {
-    // A lease read supplies the index and confirms nothing. It also keeps a leader silent that has lost its quorum.
+    // This lease read only supplies the index; the heartbeats below confirm it. It fails on a leader that has lost its
+    // quorum, which then sends none.
     let linearizer = forward.raft.get_read_linearizer(LinearizerOption::new(None, false)).await.ok()?;
-    // From the core itself, because its metrics can lag behind a membership change.
+    // Ask openraft directly, because its metrics can lag behind a membership change.
     let state = forward.raft.with_raft_state(|state| (*state.vote_ref(), state.membership_state.effective().clone()));
     let (vote, membership) = state.await.ok()?;
     if vote != (Vote { leader_id: *linearizer.read_log_id().committed_leader_id(), committed: true }) {

@@ -37,7 +37,7 @@ const POLL: Duration = Duration::from_secs(5);
 /// The shortest interval, and the delay after a failed round.
 const INTERVAL_MIN: Duration = Duration::from_secs(3600);
 
-/// The work that changes have left to do.
+/// The cleanup work that earlier changes still require.
 #[derive(Default)]
 struct Owed {
     rounds: usize,
@@ -46,7 +46,7 @@ struct Owed {
 }
 
 impl Owed {
-    /// Whether the next round compacts the store; none if it can be skipped.
+    /// Whether the next round should compact the store. `None` if the round can be skipped.
     fn next(&self, is_catching_up: bool) -> Option<bool> {
         (self.rounds > 0).then_some(!is_catching_up && !self.has_just_compacted)
     }
@@ -132,7 +132,7 @@ impl Cleanup {
             self.save(Time(0)).await;
         }
         sleep(POLL).await;
-        // The log forgets this at a restart. If it fails, the log stops the node.
+        // The log forgets this setting at a restart. An error can be ignored, because the log then stops the node.
         let _ = self.exclude_from_recycling().await;
         let (disk, path) = (Arc::clone(&self.state.disk), self.path.clone());
         match blocking(move || read(&*disk, &path)).await {
@@ -188,7 +188,7 @@ impl Cleanup {
         }
     }
 
-    /// Has the leader log empty entries up to `index`: the last applied entries are never purged, and an idle cluster
+    /// Requests ticks until `index` is applied. The last applied entries are never purged, and an idle cluster
     /// writes no others.
     async fn advance_to(&self, index: u64) {
         while self.state.progress.applied() < Some(index) {
@@ -215,7 +215,7 @@ fn is_old_level(state: &StateMachine) -> bool {
     state.records.read().globals().formed.as_ref().is_some_and(|formed| formed.feature_level < FEATURE_LEVEL)
 }
 
-/// Anything but a number counts as long ago.
+/// Reads the time of the last round. Invalid contents count as time 0, which makes a round due.
 fn read(disk: &dyn Disk, path: &Path) -> Result<Time, DiskError> {
     let mut bytes = [0; 32];
     let length = disk.open(path, Mode::Read)?.read_at(&mut bytes, 0)?;

@@ -1,11 +1,12 @@
-//! When a snapshot is taken, and what of the log may then be purged. The consensus core's own policies for both are off.
+//! Log compaction: decides when to take a snapshot, and how much of the log to purge. openraft's own policies for both
+//! are disabled.
 //!
-//! A snapshot is taken when the log since the last one is about as large as the state, so that its cost stays in proportion
-//! to what was written; `cleanup` takes one a day besides. The log is purged only up to the older of two verified snapshots,
-//! and never close to what is being applied.
+//! A snapshot is taken when the log since the last one is about as large as the state, so that its cost stays
+//! proportional to the writes. `cleanup` also takes one a day. The log is purged only up to the older of two verified
+//! snapshots, and never close to the applied index (C3).
 //!
-//! A snapshot for which the disk has no room is written later: nothing hangs on when it is. So it is written here, and the
-//! core, for which an error is the end, only hears of one that is there.
+//! A snapshot that doesn't fit on the disk can safely wait. But openraft treats any snapshot error as fatal, so the
+//! file is written here, and openraft is told only once it exists.
 
 use std::{
     io,
@@ -34,13 +35,13 @@ const SYNC_POLL: Duration = Duration::from_millis(20);
 /// How long a partly received snapshot is kept while nothing is added to it.
 const PARTIAL_IDLE_MAX: Duration = Duration::from_secs(3600);
 
-/// Takes snapshots and purges.
+/// Takes snapshots and purges the log.
 pub(crate) struct Compaction {
     raft: Raft,
     state: StateMachine,
     log_bytes_max: u64,
     holds: Arc<Holds>,
-    /// Held while a snapshot is taken: one at a time.
+    /// Serializes snapshots.
     taking: Mutex<()>,
     /// The last purge fell short: the scrub has yet to verify the older snapshot, or a snapshot is being sent.
     is_purge_owed: AtomicBool,
@@ -58,7 +59,7 @@ impl Compaction {
         })
     }
 
-    /// Takes snapshots as the log grows, and in place of lost ones, for good.
+    /// Background task that takes snapshots as the log grows, and replaces damaged ones.
     pub(crate) async fn run(self: Arc<Self>) {
         let (mut was_put_off, mut partial) = (false, None);
         loop {
@@ -131,14 +132,16 @@ impl Compaction {
             && (last == 0 || logged > blocking(move || records.disk_bytes().unwrap_or(0)).await / 4 * 3)
     }
 
-    /// Takes a snapshot of what is applied now, at least, and purges as the rule allows. Answers how far it reaches.
+    /// Takes a snapshot that includes everything applied so far, and purges the log as far as C3 allows. Returns the
+    /// snapshot's last log id.
     pub(crate) async fn take(&self) -> io::Result<LogId> {
         let _alone = self.taking.lock().await;
         let bytes = self.state.progress.since_snapshot();
         if applied(&self.state.records.mark()).is_none() {
             return Err(io::Error::other("nothing was applied yet"));
         }
-        // Cleanup and shredding rely on this. A part of a later state holds nothing that has been deleted by now.
+        // Cleanup and shredding rely on this. A partly received snapshot of a later state can stay, because it holds
+        // nothing that has been deleted by now.
         self.discard_partial(self.state.records.mark().index).await?;
         let written = self.write().await?;
         let Some(wanted) = written.meta.last_log_id else {
@@ -178,10 +181,10 @@ impl Compaction {
         written
     }
 
-    /// Has the core know of the snapshot that was prepared.
+    /// Hands the prepared snapshot to openraft, and waits until it has registered it.
     async fn tell(&self, wanted: LogId) -> io::Result<LogId> {
         let mut metrics = self.raft.metrics();
-        // Where the newest one reaches as far already, the core is not bothered: what it is told waits in front of commands.
+        // Skip the trigger if openraft's snapshot is already that recent, because it would queue ahead of commands.
         if metrics.borrow_watched().snapshot < Some(wanted) {
             self.raft.trigger().snapshot().await.map_err(io::Error::other)?;
         }
@@ -198,14 +201,14 @@ impl Compaction {
             let looked = Duration::from_millis(limits::SNAPSHOT_LOOK_MS);
             match tokio::time::timeout(looked, metrics.changed()).await {
                 Ok(changed) => changed.map_err(|_| io::Error::other("consensus has stopped"))?,
-                // One that was being taken already may not reach far enough.
+                // A snapshot that was already in progress may not reach far enough, so trigger again.
                 Err(_) => self.raft.trigger().snapshot().await.map_err(io::Error::other)?,
             }
         }
     }
 
-    /// Writes a snapshot in place of one that was found bad: from the state, which the log has made, and not from the file.
-    /// Where the newest good one reaches as far as the state, a second one of the same is of no use: it waits.
+    /// Replaces a damaged snapshot with a new one of the applied state. If the newest good snapshot is already that
+    /// recent, a duplicate would be useless, so it waits for more entries.
     async fn replace_lost(&self) -> io::Result<()> {
         let _alone = self.taking.lock().await;
         let state = self.state.clone();
@@ -223,14 +226,16 @@ impl Compaction {
         Ok(())
     }
 
-    /// Purges what two verified snapshots hold, but for a margin below what is applied (see [`limits::PURGE_MARGIN_ENTRIES`]).
+    /// Purges the log up to the older of two verified snapshots, but keeps a margin below the applied index (see
+    /// [`limits::PURGE_MARGIN_ENTRIES`]).
     pub(crate) async fn purge(&self) -> io::Result<()> {
         let older = self.state.snapshots.older_verified_index();
         self.is_purge_owed.store(older.is_none(), Ordering::Relaxed);
         let applied = self.state.progress.applied();
         let (Some(older), Some(applied)) = (older, applied) else { return Ok(()) };
         let Some(far) = applied.checked_sub(limits::PURGE_MARGIN_ENTRIES) else { return Ok(()) };
-        // A snapshot on its way to a member is useless without the log after it. A long hold yields only to a filling disk.
+        // A member that is receiving a snapshot needs the log after it. Ignore that hold only if it is far behind and
+        // the disk is filling up.
         let mut held = self.holds.lowest();
         if held.is_some_and(|held| held + limits::PURGE_HELD_ENTRIES_MAX <= far) && !self.has_space().await {
             held = None;

@@ -1,4 +1,4 @@
-//! Hands leadership to another member: on request, when this node stops, or when its disk is full.
+//! Leadership transfer: on request, at shutdown, or when the leader's disk is full.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,7 +22,7 @@ pub(crate) struct Handover {
 }
 
 impl Handover {
-    /// Has another member lead, and waits until it does. False where it did before.
+    /// Transfers leadership to `to`, and waits until it leads. Returns false if it was already the leader.
     pub(crate) async fn transfer(&self, to: NodeId, at_most: Duration) -> Result<bool, Refusal> {
         if !self.members.voters().contains(&to) {
             return Err(wrong_state("only a voter can become the leader"));
@@ -38,7 +38,7 @@ impl Handover {
             }
             if role.leading.is_some() {
                 self.wait_until_caught_up(to, until).await?;
-                // It is asked anew now and then: it declines while its log is behind.
+                // Repeat the request periodically, because the member declines while its log is behind.
                 let asked = self.forward.raft.trigger().transfer_leader(to).await;
                 asked.map_err(|_| unavailable("the node is stopping"))?;
                 // A round trip passes between this node's vote and the new leader's first message.
@@ -92,8 +92,8 @@ impl Handover {
         self.transfer(to, at_most).await
     }
 
-    /// Has another member lead, if this node does and there is one, so that nobody waits for an election. Takes a while at
-    /// most.
+    /// If this node is the leader, tries for a limited time to transfer leadership, so that clients don't wait for an
+    /// election.
     pub(crate) async fn resign(&self) {
         if self.forward.leadership.role().leading.is_none() {
             return;
@@ -104,8 +104,8 @@ impl Handover {
         }
     }
 
-    /// The member that can lead instead of this one: it was heard of lately, and of those whose disks are not full it has the
-    /// most of the log. A preferred member goes first if it lacks only entries that may be on their way.
+    /// Chooses the next leader: the reachable voter with the longest log, favouring those whose disks aren't full. A
+    /// member in a preferred zone wins if it lacks only entries that may be in flight.
     fn heir(&self, even_full: bool) -> Option<NodeId> {
         let metrics = self.forward.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -124,7 +124,7 @@ impl Handover {
         ranked.filter(|(has_room, ..)| *has_room || even_full).max().map(|(.., node)| node)
     }
 
-    /// Whether a member has all of this leader's log: whoever hasn't declines to lead, and asking it costs a pause.
+    /// Whether a member has this leader's whole log. Otherwise it would decline a transfer, and trying pauses commands.
     fn is_level(&self, node: NodeId) -> bool {
         let metrics = self.forward.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -132,9 +132,10 @@ impl Handover {
         matched.map(|id| id.index) >= metrics.last_log_index
     }
 
-    /// Lets another lead that has room and all of the log, if there is one. Answers whether that was tried.
+    /// Transfers leadership to a member with free disk space and the whole log, if there is one. Returns whether it
+    /// tried.
     pub(crate) async fn hand_over_for_room(&self) -> bool {
-        // A leader with room beside two full members would have to refuse just the same.
+        // It helps only if a majority has space. Otherwise the new leader would have to refuse writes too.
         let tracker = &self.forward.peers.tracker;
         let voters: Vec<NodeId> = self.forward.raft.voter_ids().collect();
         let is_roomy = |node: &&NodeId| **node != self.forward.identity.node_id && !is_told_full(tracker, **node);

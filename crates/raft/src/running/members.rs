@@ -1,4 +1,4 @@
-//! Who the members are, and which of them respond.
+//! The current Raft membership, and the liveness of its members.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,26 +32,26 @@ pub(crate) const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) struct Members {
     pub(super) forward: Arc<Forward>,
     pub(super) log: LogStore,
-    /// When this node began to listen for them.
+    /// When this node started Raft, and so began to hear from the members.
     pub began: Instant,
 }
 
 impl Members {
-    /// The members, as last logged.
+    /// The members in the latest logged membership.
     pub(crate) fn all(&self) -> BTreeMap<NodeId, Member> {
         let metrics = self.forward.raft.server_metrics();
         let membership = metrics.borrow_watched().membership_config.clone();
         membership.nodes().map(|(node, member)| (*node, member.clone())).collect()
     }
 
-    /// The membership, as last logged.
+    /// The latest logged membership.
     pub(crate) fn stored(&self) -> StoredMembership {
         let metrics = self.forward.raft.server_metrics();
         let membership = metrics.borrow_watched().membership_config.clone();
         (*membership).clone()
     }
 
-    /// The member of this id, as last logged.
+    /// Looks up a node in the latest membership.
     pub(crate) fn get(&self, node: NodeId) -> Option<Member> {
         self.forward.member(node)
     }
@@ -60,7 +60,7 @@ impl Members {
         self.forward.raft.voter_ids().collect()
     }
 
-    /// Whether this node votes, under the disk that is here.
+    /// Whether this node is a voter, with its current disk id.
     pub(crate) fn votes(&self) -> bool {
         let Identity { node_id, disk_id, .. } = self.forward.identity;
         self.voters().contains(&node_id) && self.get(node_id).is_some_and(|member| member.disk_id == disk_id)
@@ -72,21 +72,21 @@ impl Members {
         metrics.membership_config.log_id() == metrics.committed_membership_config.log_id()
     }
 
-    /// The diverged disks that are still members, each with the bound of its positions.
+    /// The members that have diverged, each with an upper bound on its positions.
     pub(crate) fn diverged(&self) -> Vec<(End, Position)> {
         let mut diverged = self.forward.peers.history.diverged();
         diverged.retain(|(end, _)| self.get(end.node_id).is_some_and(|member| member.disk_id == end.disk_id));
         diverged
     }
 
-    /// Whether a node is this one, or was heard lately.
+    /// Whether `node` is this node, or has reported its status recently.
     pub(crate) fn is_heard(&self, node: NodeId) -> bool {
         let lately = Duration::from_millis(limits::HELLO_FRESH_MS);
         node == self.forward.identity.node_id || self.forward.peers.tracker.is_reachable(node, lately)
     }
 
-    /// Whether a majority of every set of voters was heard lately, this node counted. Silence says nothing before it has lasted
-    /// that long: in a cluster that was just formed, nobody has been asked yet.
+    /// Whether a majority of every voter set, counting this node, has reported recently. Also true just after start-up,
+    /// when the members have not been polled yet.
     pub(crate) fn hears_quorum(&self) -> bool {
         if self.began.elapsed() < Duration::from_millis(limits::HELLO_FRESH_MS) {
             return true;
@@ -97,12 +97,13 @@ impl Members {
         sets.iter().all(|voters| voters.iter().filter(|node| self.is_heard(**node)).count() > voters.len() / 2)
     }
 
-    /// How long a member that lives may leave it at saying nothing.
+    /// The longest that a live member may stay silent.
     pub(crate) fn hello_patience(&self) -> Duration {
         self.forward.election_max.max(Duration::from_millis(2 * limits::HELLO_MS))
     }
 
-    /// Whether more than half of these say something from now on: what one said a moment ago doesn't tell that it lives.
+    /// Waits until a majority of `voters` has reported since `from`. An earlier report doesn't show that a member is
+    /// still alive.
     pub(crate) async fn hears_majority_of(&self, voters: &BTreeSet<NodeId>, from: Instant) -> bool {
         let tracker = &self.forward.peers.tracker;
         loop {
@@ -132,7 +133,7 @@ impl Members {
         (newest.committed && Some(newest) > self.log.vote()).then_some(newest.leader_id.node_id)
     }
 
-    /// Returns once `node` is that member.
+    /// Returns once [`Self::successor_while_stalled`] names `node`.
     pub(crate) async fn succeeded_while_stalled(&self, node: NodeId) {
         while self.successor_while_stalled() != Some(node) {
             sleep(STALL_CHECK_INTERVAL).await;
@@ -140,7 +141,7 @@ impl Members {
     }
 }
 
-/// The members of a membership, as a promise remembers them.
+/// A membership's nodes and addresses, in the form that a promise stores.
 pub(crate) fn known(membership: &StoredMembership) -> Vec<Founder> {
     let member = |(node_id, member): (&u64, &Member)| Founder {
         node_id: *node_id,

@@ -1,8 +1,8 @@
-//! Changes of the membership: made by the leader, asked for on any node. Each is done in steps that can be repeated: what is
-//! already so stays so.
+//! Membership changes, as the leader executes them. Each consists of idempotent steps, so an interrupted change can be
+//! repeated.
 //!
-//! A node id that an operator removed is never used again: the replicated state remembers it (`Globals::retired`), and is told
-//! before the membership changes.
+//! The id of a removed node is never reused. It is recorded in the replicated state (`Globals::retired`) before the
+//! membership changes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -50,9 +50,9 @@ use crate::{
 
 /// Makes membership changes on the leader.
 pub(crate) struct Changes {
-    /// Held while the membership is changed: one change at a time.
+    /// Serializes membership changes.
     pub changing: tokio::sync::Mutex<()>,
-    /// Disks that replacements have brought whose callers were not told that they are done.
+    /// The new disk id of each replacement whose caller has not been told of its success. A retry then resumes it.
     replaced: Mutex<BTreeMap<NodeId, DiskId>>,
     forward: Arc<Forward>,
     members: Arc<Members>,
@@ -72,14 +72,14 @@ impl Changes {
         logged.map_err(|error| FormError::Membership { reason: error.to_string() })
     }
 
-    /// Whether the log holds anything: a membership was logged, here or by another member.
+    /// Whether the log has a membership, written by this node or received from another.
     pub(crate) async fn is_initialized(&self) -> Result<bool, FormError> {
         let known = self.forward.raft.is_initialized().await;
         known.map_err(|error| FormError::Membership { reason: error.to_string() })
     }
 
-    /// Makes a change on this node, which leads, and has it stand in the cluster's audit chain. What was so before leaves
-    /// no row.
+    /// Executes a change on this node, which must be the leader, and records it in the audit log. A change that has no
+    /// effect is not recorded.
     pub(crate) async fn change_here(&self, change: Change, actor: &str, at_most: Duration) -> Result<(), Refusal> {
         let until = Instant::now() + at_most;
         let (deed, detail) = noted(&change);
@@ -98,7 +98,7 @@ impl Changes {
             if let Change::Replace { node_id, addresses, .. } = &change {
                 self.join_replacement(*node_id, addresses.as_ref())?;
             }
-            // One change at a time: each looks at the membership that the one before has left.
+            // One change at a time, because each starts from the membership that the previous one left.
             let alone = tokio::time::timeout_at(until, self.changing.lock()).await;
             let _alone = alone.map_err(|_| unavailable("another membership change is in progress; retry later"))?;
             // Otherwise a repeat would report success for a change that a new leader can still undo.
@@ -124,11 +124,13 @@ impl Changes {
         Ok(())
     }
 
-    /// Has a node promise itself to this cluster. Answers its disk. It gives up no disk but the one that `to` names, which was
-    /// judged to be lost. One that takes the place of a voter's disk is told the members, whom it asks until it votes itself: this
-    /// leader may not be there to see to it.
+    /// Asks a node for a promise to join this cluster, and returns its new disk id. The node gives up its data only if
+    /// it has the disk id in `to`, which was judged to be lost.
+    ///
+    /// A voter's replacement is also sent the members. It keeps asking them until it is a voter, because this leader
+    /// may fail before it has finished.
     async fn promised(&self, to: End, addresses: &Addresses, joins: Joins) -> Result<DiskId, Refusal> {
-        // It has waited for its turn, and listened: the next leader may have done all of it meanwhile.
+        // This change may have waited a long time, and a new leader may have completed it meanwhile.
         if self.forward.leadership.role().leading.is_none() {
             return Err(unavailable("this node is no longer the leader"));
         }
@@ -169,7 +171,7 @@ impl Changes {
         }
         let disk_id = self.promised(End { node_id, ..End::default() }, &addresses, Joins::AsNew).await?;
         self.add_learner(node_id, disk_id, addresses).await?;
-        // Whoever asks next how it stands is to be told.
+        // Wait for its first report, so that the next status request includes it.
         self.listen_for(node_id, disk_id).await;
         Ok(true)
     }
@@ -224,7 +226,7 @@ impl Changes {
             .tracker
             .heard(node_id)
             .filter(|heard| Some(heard.disk_id) == member.as_ref().map(|member| member.disk_id))
-            // One that says itself that it waits for this is not in the way of it.
+            // A node that reports that it is waiting to be replaced doesn't block the replacement.
             .filter(|heard| heard.hello.state != NodeState::WaitingForReplace);
         let age = seen.and_then(|_| self.forward.peers.tracker.age(node_id));
         let is_lately = age.is_some_and(|age| age < Duration::from_millis(limits::REPLACE_SEEN_MS));
@@ -232,7 +234,7 @@ impl Changes {
             && let Some(member) = &member
             && self.replaced.lock().get(&node_id) == Some(&member.disk_id)
         {
-            // Asked again for what an earlier try has begun: by now it may be done.
+            // This is a retry of a replacement that has begun, and may have finished.
             let present = member.disk_id;
             let changed = self.heal(node_id, None, present, addresses, until).await;
             return self.is_told(node_id, changed);
@@ -243,8 +245,8 @@ impl Changes {
                      force the replacement",
             ));
         }
-        // Of a node that is no member, an earlier attempt has done the first step.
-        // One that was on its way to vote when its new disk failed too says so itself.
+        // If the node is no member, an earlier attempt has already removed its old disk. If it is a learner that was
+        // replacing a voter when its new disk failed too, its status says so.
         let was_to_vote = self
             .forward
             .peers
@@ -264,8 +266,8 @@ impl Changes {
         self.is_told(node_id, changed)
     }
 
-    /// Waits for a word of a node's disk, for as long as one in reach may take to say it. Who was cut off or started again a
-    /// moment ago has not heard the others yet, and nobody has heard a disk that came a moment ago: that doesn't make it a lost one.
+    /// Waits for a report from this disk, for as long as a reachable node may take to send one. Silence so far doesn't
+    /// show that the disk is lost: this node may just have restarted or reconnected, or the disk may just have joined.
     async fn listen_for(&self, node_id: NodeId, disk_id: DiskId) {
         let (tracker, until) = (&self.forward.peers.tracker, Instant::now() + REACHABLE_MIN);
         let is_heard = || {
@@ -307,7 +309,7 @@ impl Changes {
         let mut metrics = self.forward.raft.metrics();
         let (began, patience) = (Instant::now(), Duration::from_millis(limits::REPLACE_SEEN_MS));
         loop {
-            // What a learner understands it tells within a second; before that it can't be judged.
+            // A learner reports its feature level within a second. Don't promote it before that.
             let told = self.forward.peers.tracker.heard(node_id).map(|heard| heard.hello.feature_level);
             if told.is_some_and(|level| level < self.proposals.feature_level()) {
                 return Err(wrong_state("the node's release is too old for this cluster; upgrade it first"));
@@ -323,7 +325,8 @@ impl Changes {
                     break;
                 }
             }
-            // One that is gone, or has another disk by now, holds up every other change. It asks again when it is back.
+            // Give up on a learner that is down or has another disk, because it blocks all other changes. It asks again
+            // when it is back.
             if began.elapsed() > patience && !self.forward.peers.tracker.is_reachable(node_id, patience) {
                 return Err(unavailable("the learner is not responding"));
             }
@@ -372,8 +375,8 @@ impl Changes {
         Ok(true)
     }
 
-    /// Ends a change of the membership that a leader before this one has left half done: until then both sets of voters must
-    /// agree on everything.
+    /// Completes a membership change that an earlier leader left in joint consensus. Until then, every commit needs a
+    /// majority of both voter sets.
     pub(crate) async fn settle(&self) {
         let is_joint = self.members.stored().membership().get_joint_config().len() > 1;
         if self.forward.leadership.role().leading.is_none() || !is_joint {
@@ -385,7 +388,7 @@ impl Changes {
         }
     }
 
-    /// Takes a node out of the membership.
+    /// Removes a node from the membership.
     pub(crate) async fn leave(&self, node_id: NodeId) -> Result<(), Refusal> {
         let leaving = BTreeSet::from([node_id]);
         if self.members.voters().contains(&node_id) {
@@ -395,8 +398,8 @@ impl Changes {
         }
     }
 
-    /// Replaces the disk of a node: the old pair leaves first, then the new one learns, and votes once it has caught up. Of a
-    /// node that is no member, an earlier attempt has done the first step.
+    /// Replaces a node's disk: removes the old one, adds the new one as a learner, and promotes it once it has caught
+    /// up. If the node is no member, an earlier attempt has already done the first step.
     async fn heal(
         &self,
         node_id: NodeId,
@@ -406,7 +409,7 @@ impl Changes {
         until: Instant,
     ) -> Result<bool, Refusal> {
         let member = self.members.get(node_id);
-        // One that has its new disk already was on its way to vote when an earlier attempt broke off.
+        // If the new disk is already a member, an earlier attempt was interrupted before promoting it.
         let is_resumed = member.as_ref().is_none_or(|member| member.disk_id == new);
         let votes = is_resumed || self.members.voters().contains(&node_id);
         match member {
@@ -426,7 +429,7 @@ impl Changes {
         if votes { self.promote(node_id, until).await } else { Ok(true) }
     }
 
-    /// Whoever asked for a replacement is told how it went: once it is done, the next one is another.
+    /// Forgets a replacement once its caller is told of success, so that a later request starts a new one.
     fn is_told(&self, node_id: NodeId, changed: Result<bool, Refusal>) -> Result<bool, Refusal> {
         if changed.is_ok() {
             self.replaced.lock().remove(&node_id);
@@ -435,10 +438,10 @@ impl Changes {
     }
 }
 
-/// As what a node promises itself to the cluster.
+/// The role in which a node joins the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Joins {
-    /// As one that is new to it.
+    /// As a new member.
     AsNew,
     /// In place of a learner's disk.
     ForLearner,
@@ -446,7 +449,7 @@ enum Joins {
     ForVoter,
 }
 
-/// As what a change stands in the audit chain.
+/// The audit log entry for a change.
 fn noted(change: &Change) -> (Deed, Json) {
     let number = |value: NodeId| Json::Number(Number::parse(&value.to_string()).expect("an integer is a JSON number"));
     let (deed, node_id, addresses) = match change {
@@ -464,7 +467,7 @@ fn noted(change: &Change) -> (Deed, Json) {
     (deed, Json::object(members))
 }
 
-/// What the core says of a change that it did not make.
+/// Converts openraft's error for a failed membership change.
 fn refused(error: &RaftError<Types, ClientWriteError<Types>>) -> Refusal {
     tracing::warn!(%error, "the membership could not be changed");
     match error {

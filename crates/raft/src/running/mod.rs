@@ -1,4 +1,4 @@
-//! The consensus core of this node with the tasks around it, from start to end.
+//! The running Raft node: openraft and its background tasks, from start-up to shutdown.
 
 mod cleanup;
 pub(crate) mod compaction;
@@ -52,9 +52,9 @@ use crate::{
     transport::peer_tracker::{PeerTracker, Peers},
 };
 
-/// Everything that runs.
+/// The components of a node whose Raft core is running.
 pub(crate) struct Running {
-    // First, so that a drop marks the node as stopping before anything else goes.
+    // Declared first, so that a drop marks the node as stopping before the other fields are dropped.
     pub tasks: Tasks,
     pub members: Arc<Members>,
     pub proposals: Arc<Proposals>,
@@ -70,7 +70,7 @@ pub(crate) struct Running {
     pub state: StateMachine,
     pub log: LogStore,
     pub forward: Arc<Forward>,
-    /// Held while a snapshot is received: one at a time.
+    /// Ensures that only one snapshot is received at a time.
     pub receiving: Arc<tokio::sync::Mutex<()>>,
     pub wal: Wal,
     pub room: Arc<DiskGuard>,
@@ -88,7 +88,7 @@ impl Running {
         Self::begin(options, identity, opened, peers).await
     }
 
-    /// Starts the core over what was opened.
+    /// Starts openraft and the background tasks on the opened log and store.
     pub(crate) async fn begin(
         options: &Options,
         identity: Identity,
@@ -209,7 +209,7 @@ impl Running {
         Ok(running)
     }
 
-    /// A node that votes alone need not wait for an election time-out.
+    /// Starts an election immediately if this node is the only voter, instead of waiting for the timeout.
     async fn elect_alone(&self) {
         let only = self.raft.voter_ids().eq([self.identity.node_id]);
         if only && let Err(error) = self.raft.trigger().elect(false).await {
@@ -225,16 +225,16 @@ impl Running {
         self.forward.lead(Duration::from_millis(limits::LEADER_WAIT_MS)).await
     }
 
-    /// The last applied entry.
+    /// The index of the last applied entry.
     pub(crate) fn applied(&self) -> Option<u64> {
         self.state.progress.applied()
     }
 
-    /// Has the log note what members have acknowledged.
+    /// Writes the members' acknowledgements to the log as peer marks, for their rejoin checks.
     pub(crate) fn write_marks(&self, tracker: &PeerTracker) {
         let metrics = self.raft.server_metrics();
         let membership = metrics.borrow_watched().membership_config.clone();
-        // A log that was just begun knows no members yet.
+        // A new log has no membership yet.
         if membership.log_id().is_some() {
             tracker.write_marks(&self.wal, |node| membership.membership().get_node(&node).is_some());
         }

@@ -1,4 +1,5 @@
-//! Decides which commands may be proposed, and proposes those of the cluster itself.
+//! Proposal checks, and the commands that the cluster proposes itself, such as audit entries and feature-level
+//! upgrades.
 //!
 //! A new kind of command waits for the feature level, which rises once an upgrade has reached every voter. After a disk
 //! rollback, commands wait for rules D2 and D3 of `cluster::rollback`.
@@ -69,12 +70,12 @@ impl Proposals {
         self.records.read().globals().formed.is_some()
     }
 
-    /// The level that all voters have been found to understand.
+    /// The cluster's feature level, which every voter supports.
     pub(crate) fn feature_level(&self) -> u32 {
         let state = self.records.read();
         match &state.globals().formed {
             Some(formed) => formed.feature_level,
-            // Nothing is applied here yet: whatever the cluster has reached, this node knows of no more than its own.
+            // Nothing is applied yet, so the cluster's level is unknown. Assume this node's own.
             None => self.forward.peers.understands.load(Ordering::Relaxed),
         }
     }
@@ -93,7 +94,7 @@ impl Proposals {
         }
     }
 
-    /// The highest level that a member understands. None unless it was heard lately.
+    /// The highest feature level that a member supports. `None` without a recent report.
     pub(crate) fn understood_by(&self, node: NodeId) -> Option<u32> {
         let peers = &self.forward.peers;
         match node == self.forward.identity.node_id {
@@ -102,7 +103,7 @@ impl Proposals {
         }
     }
 
-    /// Raises the feature level once every voter has told that it understands more.
+    /// On the leader: raises the feature level once every voter has reported that it supports a higher one.
     pub(crate) async fn raise_feature_level(&self) {
         let current = self.feature_level();
         if self.forward.leadership.role().leading.is_none() || !self.is_formed() {
@@ -125,7 +126,7 @@ impl Proposals {
         }
     }
 
-    /// The highest position on the other side, unless the cluster is already in quarantine for it.
+    /// The highest position of any diverged member, unless the cluster is already in quarantine for it.
     pub(crate) fn unquarantined_position(&self) -> Option<Position> {
         let lost = self.members.diverged().into_iter().map(|(_, position)| position).max()?;
         let state = self.records.read();
@@ -179,8 +180,8 @@ impl Proposals {
         Ok(())
     }
 
-    /// Has a deed stand in the cluster's audit chain, whoever leads. Where what became of it is not known it is proposed again:
-    /// a row too many is no lie, a missing one is.
+    /// Records an operator's action in the audit log, from any node. If the result is unknown it is proposed again,
+    /// because a duplicate row is harmless and a missing one is not.
     pub(crate) async fn note(&self, deed: Deed, actor: &str, detail: &Json) -> Result<(), Refusal> {
         let cipher = self.keys.cipher(&*self.records.read(), None)?;
         let actor = cipher.seal(Field::AuditActor, Subject::Audit, actor.as_bytes().to_vec());
@@ -231,7 +232,7 @@ impl Proposals {
             )));
         }
         self.note_override("clock", actor, Json::object([("time", Json::String(shown.text()))])).await?;
-        // The time up to there is then no stop, so it lengthens nothing.
+        // The confirmed interval then doesn't count as a stop, so it extends no deadline.
         leadership.measured.set(shown);
         self.queue.tick(self.timeout).await
     }
@@ -256,7 +257,7 @@ impl Proposals {
         self.queue.tick(self.timeout).await
     }
 
-    /// Has the leader bring applied time to `to`, and waits until it is applied here.
+    /// Asks the leader to advance applied time to `to`, and waits until this node has applied that.
     pub(crate) async fn tick_there(&self, to: Time) -> Result<(), Refusal> {
         let until = Instant::now() + self.timeout;
         match self.forward.ask(&Asked::Tick { to }, left(until), true).await? {

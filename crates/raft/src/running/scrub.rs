@@ -1,8 +1,9 @@
-//! Reads every byte of the log and of the snapshots, at the start and then again and again, slowly.
+//! Disk scrubbing: reads and verifies the whole log and all snapshots at a limited rate, at start-up and then
+//! periodically.
 //!
-//! Damage to the log is found while a member or a backup can still make it good, and not when its bytes are needed. A
-//! bad snapshot file is deleted where there is a good one, and `compaction` writes another in its place. The store is not
-//! read: it is an index that is rebuilt from these.
+//! That finds damage to the log while another member or a backup can still repair it, instead of when the data is
+//! needed. A damaged snapshot is deleted if a good one exists, and `compaction` writes a replacement. The store isn't
+//! scrubbed, because it can be rebuilt from these files.
 
 use std::{
     sync::{
@@ -23,19 +24,19 @@ use crate::{base::blocking::blocking, transport::peer_tracker::Peers};
 
 const LOOK_AFTER_THE_DISK: &str = "check the disk for hardware or file system errors";
 
-/// What scrubbing has come to since the start.
+/// The scrubber's counters since start-up.
 #[derive(Debug, Default)]
 pub(crate) struct Figures {
     bytes: AtomicU64,
     passes: AtomicU64,
 }
 
-/// The same, as read.
+/// A reading of the scrubber's counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScrubFigures {
     /// Bytes read.
     pub bytes: u64,
-    /// Passes that came to their end.
+    /// Completed passes.
     pub passes: u64,
 }
 
@@ -45,20 +46,20 @@ impl Figures {
     }
 }
 
-/// Reads, for as long as the node runs.
+/// The scrubbing task.
 pub(crate) struct Scrubber {
     pub wal: Wal,
     pub snapshots: Arc<SnapshotStore>,
-    /// Who is told of damage: a node alone ends then, a member heals.
+    /// Receives reports of damage. A single node then exits, and a cluster member is rebuilt.
     pub peers: Arc<Peers>,
-    /// From the beginning of a pass to the next one's, unless it takes longer.
+    /// The interval between the starts of two passes, unless a pass takes longer.
     pub every: Duration,
     pub figures: Arc<Figures>,
 }
 
 impl Scrubber {
     pub(crate) async fn run(self) {
-        // What was read since the start need not be read twice in the first pass.
+        // The first pass skips snapshots that have already been verified since start-up.
         let mut which = Which::Unread;
         loop {
             let began = Instant::now();
@@ -71,9 +72,9 @@ impl Scrubber {
         }
     }
 
-    /// Whether the log is as it was written: there is nothing more to be found where it isn't.
+    /// Runs one pass. Returns false if the log is damaged, after which scrubbing stops.
     async fn pass(&self, which: Which) -> bool {
-        // The snapshots first: until they are read, the log is not purged on their account.
+        // Snapshots first, because the log can't be purged until they are verified.
         let mut snapshots = self.snapshots.scrub(which);
         let mut pace = Pace::new(&self.figures);
         while let (Some(step), left) = blocking(move || (snapshots.next(), snapshots)).await {
@@ -102,7 +103,7 @@ impl Scrubber {
     }
 }
 
-/// Keeps a pass at its rate.
+/// Limits the read rate of a pass.
 struct Pace<'a> {
     figures: &'a Figures,
     next: Instant,
@@ -113,11 +114,11 @@ impl<'a> Pace<'a> {
         Self { figures, next: Instant::now() }
     }
 
-    /// Rests until so many bytes more may have been read.
+    /// Counts `bytes` as read, and sleeps long enough to stay within the rate.
     async fn rest(&mut self, bytes: u64) {
         self.figures.bytes.fetch_add(bytes, Ordering::Relaxed);
         let span = Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / SCRUB_BYTES_PER_S);
-        // From now at the earliest: time that was lost is not made up for.
+        // Count from now at the earliest, so that a delay doesn't allow a burst afterwards.
         self.next = self.next.max(Instant::now()) + span;
         sleep_until(self.next).await;
     }

@@ -1,4 +1,4 @@
-//! What a node does before it takes part: opens the log, makes the store agree with it, and starts the consensus core.
+//! Start-up and crash recovery: opens the log, makes the store consistent with it, and starts openraft.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
@@ -37,16 +37,16 @@ use crate::{
     transport::{network::Network, peer_tracker::Peers},
 };
 
-/// What a node needs to take part in consensus.
+/// The configuration and dependencies of a Raft node.
 #[derive(Clone)]
 pub struct Options {
     /// The node's id.
     pub node_id: NodeId,
-    /// The data directory: `wal/` and `snapshots/` lie in it.
+    /// The data directory, which contains `wal/` and `snapshots/`.
     pub dir: PathBuf,
-    /// The way to log and snapshot files.
+    /// The file system for the log and the snapshots.
     pub disk: Arc<dyn Disk>,
-    /// Where engines come from.
+    /// Opens the store's storage engines.
     pub engines: Arc<dyn OpenEngine>,
     /// The clock.
     pub clock: Arc<dyn Clock>,
@@ -54,26 +54,26 @@ pub struct Options {
     pub times: RaftTimes,
     /// Sizes and time-outs.
     pub limits: NodeLimits,
-    /// The way to other nodes.
+    /// The network for connecting to other nodes.
     pub net: Arc<dyn Net>,
-    /// Where this node is reached, as it tells others.
+    /// The addresses that this node advertises.
     pub addresses: Addresses,
-    /// Where its operators' port is, as it tells others.
+    /// The admin address that this node advertises.
     pub admin: String,
-    /// Where members are reached, whatever the membership says: their ports came from a command line. Whoever leads has the
-    /// membership say so too. Empty elsewhere.
+    /// Member addresses that override the membership's, because `semel dev` takes its ports from the command line. The
+    /// leader updates the membership to match. Otherwise empty.
     pub known: BTreeMap<NodeId, Addresses>,
-    /// Where proposals, the log, flushes and snapshots are counted.
+    /// The metrics for proposals, the log, flushes and snapshots.
     pub metrics: Arc<Metrics>,
-    /// The keys that sealed fields are opened with.
+    /// The keys for decrypting fields that are encrypted at rest.
     pub keys: Arc<Keychain>,
-    /// Who is shown every entry that is applied, where somebody wants to see.
+    /// An optional observer that sees every applied entry.
     pub observer: Option<Arc<dyn Observer>>,
     /// The highest feature level that this node understands.
     pub feature_level: u32,
 }
 
-/// Everything below the consensus core, opened and in agreement.
+/// The log and the state machine, opened and consistent with each other, before openraft starts.
 pub(crate) struct Opened {
     pub wal: Wal,
     pub log: LogStore,
@@ -81,12 +81,12 @@ pub(crate) struct Opened {
 }
 
 impl Options {
-    /// Where the log lies.
+    /// The directory of the write-ahead log.
     pub(crate) fn wal_dir(&self) -> PathBuf {
         self.dir.join("wal")
     }
 
-    /// How the log is laid out.
+    /// The write-ahead log's segment size and metrics.
     pub(crate) fn wal_options(&self) -> Result<wal::Options, WalError> {
         let metrics = &self.metrics;
         let measured = wal::Measured {
@@ -100,13 +100,13 @@ impl Options {
         }
     }
 
-    /// Whose log lies here, if there is one. A log of another node is refused.
+    /// The identity in the log's header, if there is a log.
     ///
     /// # Errors
-    /// [`StartError::Node`]; the disk's.
+    /// [`StartError::Node`] if the log belongs to another node, or a disk error.
     pub(crate) fn identity(&self) -> Result<Option<Identity>, StartError> {
         let identity = match Wal::identity(&*self.disk, &self.wal_dir()) {
-            // No directory is no log.
+            // A missing directory means that there is no log.
             Err(WalError::Disk(error)) if error.is_not_found() => None,
             identity => identity?,
         };
@@ -118,10 +118,10 @@ impl Options {
         }
     }
 
-    /// The empty records of a node that is in no cluster yet. Where the store holds some, the log is missing.
+    /// Opens the empty store of a node that has no log.
     ///
     /// # Errors
-    /// [`StartError::LogLost`]; the store's.
+    /// [`StartError::LogLost`] if the store has data, because its log must then be missing, or an error from the store.
     pub(crate) fn unformed_records(&self) -> Result<Arc<Records>, StartError> {
         let records = Records::open(self.engines.open()?)?;
         match state_machine::applied(&records.mark()) {
@@ -135,11 +135,11 @@ impl Options {
         Wal::open(Arc::clone(&self.disk), &self.wal_dir(), identity, &self.wal_options()?)
     }
 
-    /// Opens snapshots and store, and makes the store agree with the log. Where the log was just created, `empty` is
-    /// what the node has held so far. Blocks on the disk.
+    /// Opens the snapshots and the store, and makes the store consistent with the log. If the log was just created,
+    /// `empty` is the store that the node has had so far. Blocks on the disk.
     ///
     /// # Errors
-    /// What keeps this node from taking part.
+    /// Any error that prevents the node from starting.
     pub(crate) fn open(
         &self,
         (wal, recovered): (Wal, Recovered),
@@ -198,7 +198,8 @@ impl Options {
         Ok(Opened { wal, log, state })
     }
 
-    /// A log that was just created and begins behind a snapshot is that of a restore: its state is what the snapshot holds.
+    /// Loads the store after a restore. A new log that starts after a snapshot can only come from one, and that
+    /// snapshot holds the state.
     fn fill(&self, records: &Records, log: &LogStore, snapshots: &SnapshotStore) -> Result<(), StartError> {
         let Some(first) = log.purged().map(|purged| purged.index + 1) else { return Ok(()) };
         let snapshot = snapshots.newest_verified()?.ok_or(StartError::NoSnapshot { first })?;
@@ -209,8 +210,8 @@ impl Options {
         Ok(self.engines.adopt()?)
     }
 
-    /// The store as found, where the log goes on from it; else one rebuilt from the newest good snapshot, or empty where
-    /// the log goes back to the beginning.
+    /// Returns the existing store if the log continues from it. Otherwise rebuilds the store from the newest good
+    /// snapshot, or from nothing if the log is complete.
     fn agreeing_records(
         &self,
         log: &LogStore,
@@ -269,14 +270,14 @@ impl Options {
                     self.engines.adopt()?;
                     return Ok(Records::open(engine)?);
                 }
-                // It was good when it was read a moment ago. The next newest is tried.
+                // It was damaged after it was verified a moment ago. Try the next newest.
                 Err(SnapshotError::Damaged { .. }) => engine.retire(),
                 Err(error) => return Err(error.into()),
             }
         }
     }
 
-    /// Starts the consensus core.
+    /// Configures and starts openraft.
     ///
     /// # Errors
     /// [`StartError::Core`].
@@ -288,9 +289,9 @@ impl Options {
     ) -> Result<Raft, StartError> {
         let ms = |span: std::time::Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
         let heartbeat = ms(self.times.heartbeat);
-        // The core waits for the leader's lease, which is as long as its longest time-out, and then for a time-out: both
-        // together are what is configured. The time-out alone limits a vote or a transfer, so it must cover the longest round
-        // trip that the lease allows: half of it.
+        // Before an election, openraft waits for the leader's lease, which equals its maximum election timeout, and
+        // then for a random timeout. So the sum of both must match the configured range. The timeout alone limits a
+        // vote or a transfer, so it must cover the longest round trip that the lease allows, which is half the lease.
         let longest = (ms(self.times.election_max) / 2).max(heartbeat + 2);
         let shortest = ms(self.times.election_min).saturating_sub(longest).max(longest / 2).max(heartbeat + 1);
         let config = Config {
@@ -298,12 +299,12 @@ impl Options {
             heartbeat_interval: heartbeat,
             election_timeout_min: shortest.min(longest - 1),
             election_timeout_max: longest,
-            // Both are ours: see `compaction`.
+            // `compaction` decides about snapshots and purging instead.
             snapshot_policy: openraft::SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
             heartbeat_min_interval: Some(0),
             enable_pre_vote: Some(true),
-            // An old leader that reaches nobody falls silent now and then, so that the others can elect.
+            // A leader without a quorum pauses its heartbeats periodically, so that the others can hold an election.
             quorum_loss_probe_interval: Some(2 * ms(self.times.election_max)),
             allow_log_reversion: Some(false),
             enable_leader_restore: Some(false),

@@ -46,7 +46,7 @@ impl Tasks {
         self.stopping.load(Ordering::Acquire)
     }
 
-    /// Ends without a word to anybody, as a process does that is killed.
+    /// Stops abruptly, without notifying anyone, like a killed process.
     #[cfg(test)]
     pub(crate) async fn crash(&self) {
         self.stopping.store(true, Ordering::Release);
@@ -63,7 +63,7 @@ impl Tasks {
         self.wal.closed().await;
     }
 
-    /// Ends what looks at the disk or writes to it by itself, without waiting for anything.
+    /// Stops all background disk activity, without waiting for it.
     pub(crate) fn abandon(&self) {
         self.stopping.store(true, Ordering::Release);
         self.tasks.iter().for_each(JoinHandle::abort);
@@ -76,7 +76,7 @@ impl Tasks {
             return;
         }
         handover.resign().await;
-        // What was queued is proposed and applied first: its callers still wait.
+        // Let the proposer finish the queued commands first, because their callers are still waiting.
         self.stop.send_replace(true);
         let proposer = self.proposer.lock().take();
         if let Some(mut proposer) = proposer
@@ -100,13 +100,13 @@ impl Tasks {
 }
 
 impl Drop for Tasks {
-    /// What nobody holds any more has no end to report.
+    /// Marks the node as stopping, so that the end of its tasks isn't reported as a failure.
     fn drop(&mut self) {
         self.stopping.store(true, Ordering::Release);
     }
 }
 
-/// A task of the node's. A panic in one would leave its callers waiting for good, so it ends the process.
+/// Spawns a background task. A panic in it ends the process, because its callers would otherwise wait forever.
 pub(super) fn spawn(name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     tokio::spawn(async move {
         if AssertUnwindSafe(task).catch_unwind().await.is_err() {
@@ -115,7 +115,7 @@ pub(super) fn spawn(name: &'static str, task: impl Future<Output = ()> + Send + 
     })
 }
 
-/// Follows the core: who leads, and whether it still runs (C4).
+/// Watches openraft: publishes leader changes, and handles an unexpected stop (C4).
 pub(super) async fn watch_core(
     raft: Raft,
     wal: Wal,
@@ -123,7 +123,7 @@ pub(super) async fn watch_core(
     leadership: Arc<Leadership>,
     stopping: Arc<AtomicBool>,
 ) {
-    // These change with roles and members; the core's other metrics with every message.
+    // The server metrics change only with roles and members, while the full metrics change with every message.
     let mut roles = raft.server_metrics();
     loop {
         leadership.set_role({
@@ -142,13 +142,13 @@ pub(super) async fn watch_core(
     }
     let last_word = raft.metrics().borrow_watched().running_state.clone();
     match last_word {
-        // Where the log is damaged, a node of a cluster need not end: it heals.
+        // If the cause is a damaged log, a cluster member can be rebuilt instead of exiting.
         Err(error) => match damaged(&wal).await {
             Some(damage) => peers.report(damage),
             None => fatal::end(format!("consensus has stopped: {error}")),
         },
-        // Only a panic ends the core's task without a word; or it was dropped, because the runtime around it ends: then this task
-        // is the next.
+        // openraft reported no error. Either its task panicked, or the runtime is shutting down and will drop this task
+        // next.
         Ok(()) => match raft.with_raft_state(|_| ()).await {
             Err(Fatal::Stopped) => tracing::warn!("the runtime stopped before the node was shut down"),
             Err(error) => fatal::end(format!("consensus has stopped: {error}")),
@@ -157,16 +157,17 @@ pub(super) async fn watch_core(
     }
 }
 
-/// The first damage in the log, read to its end.
+/// Scans the whole log, and describes the first damage, if any.
 pub(crate) async fn damaged(wal: &Wal) -> Option<String> {
     let scrub = wal.scrub();
     let found = move || scrub.filter_map(Result::ok).find_map(|read| read.damage);
     blocking(found).await.map(|damage| format!("the log is damaged: {damage}"))
 }
 
-/// Has what is due written down while nobody proposes anything: an idle leader ticks, about once a second, and without
-/// a pause while more is due than one sweep writes down. A new leader ticks at once: until it has logged something its
-/// time stands still, and reads are decided at applied time.
+/// Proposes ticks, so that deadlines take effect even when there are no commands. An idle leader checks about once a
+/// second, and ticks continuously while more is due than one entry's sweep handles.
+///
+/// A new leader ticks immediately. Until it has logged an entry its time stands still, and reads use the applied time.
 pub(super) async fn tick(records: Arc<Records>, leadership: Arc<Leadership>, queue: Queue) {
     let at_most = Duration::from_millis(limits::PROPOSE_TIMEOUT_MS_DEFAULT);
     let mut roles = leadership.roles();

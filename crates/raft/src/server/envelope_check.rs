@@ -1,5 +1,5 @@
-//! Who may speak to the consensus core of this node: judged by the envelope alone, before anything else of a message is
-//! read.
+//! Admission check for peer messages. The envelope's cluster, node and disk ids decide whether a message may reach
+//! Raft, before its body is decoded.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::{
 };
 
 impl Shared {
-    /// Whether a message is for this node at all, and in a version that it reads.
+    /// Checks that a message is addressed to this node, and that its version is not too old.
     pub(crate) fn judge_receiver(&self, envelope: &Envelope) -> Result<(), Status> {
         if envelope.version < PEER_VERSION_MIN {
             return Err(Status::failed_precondition(format!(
@@ -29,7 +29,7 @@ impl Shared {
         Ok(())
     }
 
-    /// The running core, for a node that asks to be healed: all of its envelope fits but its own disk.
+    /// Admits a node that asks to be rebuilt. Its envelope must match, except for its own disk id, which is new.
     pub(crate) fn admit_healing(&self, envelope: &Envelope) -> Result<Arc<Running>, Status> {
         self.judge_receiver(envelope)?;
         let running = self
@@ -43,9 +43,10 @@ impl Shared {
         Ok(running)
     }
 
-    /// The same, of a sender that has shown a certificate: a node that this one knows to be no member is not heard. One that
-    /// it doesn't know may have become a member while this node was away, and lead by now: it is heard only while no member
-    /// leads that this node knows.
+    /// Like [`Self::admit`], but also rejects a `certified` sender that is known not to be a member.
+    ///
+    /// An unknown sender may have joined while this node was down, and may be the leader by now. So it is admitted, but
+    /// only while this node knows of no member that leads.
     pub(crate) async fn admit_from(
         self: &Arc<Self>,
         certified: Option<CertifiedNode>,
@@ -64,11 +65,11 @@ impl Shared {
         Ok(running)
     }
 
-    /// The running core that a message is for. A node that has promised itself to the sender's cluster takes part from its
-    /// first message on; a node that is known by another disk, or belongs elsewhere, hears nothing of it.
+    /// Checks an envelope, and returns the running Raft node that it is for. A node that is reserved for the sender's
+    /// cluster joins on the first such message. A message for another disk id or cluster is rejected.
     pub(crate) async fn admit(self: &Arc<Self>, envelope: &Envelope) -> Result<Arc<Running>, Status> {
         self.judge_receiver(envelope)?;
-        // Who this node is, is told in any version; everything else in one that both know.
+        // A status poll is answered in any version, but other messages need one that both nodes support.
         if envelope.version > PEER_VERSION {
             return Err(Status::failed_precondition(format!(
                 "this node supports peer protocol versions up to {PEER_VERSION}"
@@ -105,7 +106,7 @@ impl Shared {
                 return Err(Status::failed_precondition("this node has a different disk id or cluster id"));
             }
         }
-        // What a node goes on with may have changed by the time that its core runs.
+        // Check again after joining, because the disk id may have changed by the time Raft runs.
         let running = self.join(envelope.to.disk_id).await?;
         judge(&running, envelope)?;
         Ok(running)
@@ -113,8 +114,8 @@ impl Shared {
 }
 
 impl Shared {
-    /// A cluster has this node as a member, and what lies here is a cluster of its own: it is stopped, and waits for an
-    /// operator. In a task of its own: who has called is answered meanwhile.
+    /// Stops this single-node cluster and waits for an operator, because another cluster lists this node as a member.
+    /// It runs in a separate task, so that the caller gets its response meanwhile.
     fn wait_for_replace(self: &Arc<Self>, envelope: &Envelope) {
         let (this, from, cluster_id) = (Arc::clone(self), envelope.from.node_id, envelope.cluster_id);
         tokio::spawn(async move {
@@ -137,8 +138,8 @@ impl Shared {
     }
 }
 
-/// Whether a member of another cluster speaks to this node as to one of its members, while this node is a cluster of its
-/// own alone. A cluster of several goes on: only one of the two can be right, and it has others who say so.
+/// Whether another cluster addresses this node as its member, while this node runs a single-node cluster. A node of a
+/// larger cluster keeps running instead, because its own peers confirm that it belongs to them.
 fn is_of_another_cluster_alone(running: &Running, envelope: &Envelope) -> bool {
     envelope.cluster_id != running.identity.cluster_id
         && envelope.cluster_id != ClusterId::default()
@@ -146,7 +147,7 @@ fn is_of_another_cluster_alone(running: &Running, envelope: &Envelope) -> bool {
         && running.members.all().len() < 2
 }
 
-/// Whether a message is from a member to this member.
+/// Checks that a message is for this cluster and disk, and that its sender has neither diverged nor been replaced.
 fn judge(running: &Running, envelope: &Envelope) -> Result<(), Status> {
     let identity = &running.identity;
     if envelope.cluster_id != identity.cluster_id {
@@ -158,10 +159,10 @@ fn judge(running: &Running, envelope: &Envelope) -> Result<(), Status> {
     if running.forward.peers.history.has_diverged(envelope.from) {
         return Err(Status::failed_precondition("the logs have diverged because a disk was rolled back"));
     }
-    // Whoever learns the log is behind the membership that others are in: disks may have been replaced since, and the one with
-    // the new disk may be the leader from whom alone this node can learn of it.
+    // A node that is catching up has an old membership. The sender's disk may have been replaced since, and the sender
+    // may be the leader, the only node that can replicate that change. So accept a newer reported membership too.
     let is_told = || running.forward.peers.tracker.is_told_of(envelope.from, *running.members.stored().log_id());
-    // A sender that isn't in the membership may be in one that this node has not learnt of yet.
+    // A sender that isn't in this membership may be in a newer one that this node has not received yet.
     match running.members.get(envelope.from.node_id) {
         Some(member) if member.disk_id != envelope.from.disk_id && !is_told() => {
             Err(Status::failed_precondition(format!(

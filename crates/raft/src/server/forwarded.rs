@@ -1,4 +1,4 @@
-//! Answers the requests that followers forward to the leader.
+//! The leader's side of request forwarding: executes the requests that followers send.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,10 +20,11 @@ use crate::{
     running::Running,
 };
 
-/// The results in one response. The rest of the message is left for the errors that replace oversized results.
+/// The maximum size of the results in one response. The rest of the message is left for the errors that replace
+/// oversized results.
 const ANSWERS_BYTES_MAX: usize = limits::PEER_MESSAGE_BYTES_MAX - 256 * limits::ENTRY_COMMANDS_MAX;
 
-/// Has another node's commands decided (F2), and encodes what came of it.
+/// Proposes a follower's commands if this node is the leader (F2), and encodes their results.
 pub(crate) async fn propose_for(running: &Running, at_most: Duration, commands: Vec<Bytes>) -> Bytes {
     let told = match leads(running).await {
         Err(told) => told,
@@ -95,7 +96,7 @@ fn bounded(mut answers: Answers, bytes_max: usize) -> Answers {
     answers
 }
 
-/// Answers what another node asks of a leader (F2).
+/// Executes a follower's request if this node is the leader (F2).
 pub(crate) async fn answer(running: &Running, at_most: Duration, asked: Asked) -> Told<Reached> {
     if let Err(told) = leads(running).await {
         return told;

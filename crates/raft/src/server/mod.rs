@@ -1,4 +1,4 @@
-//! The peer port: checks and answers the messages of other members.
+//! The peer server, which checks and answers the messages of other members.
 
 pub(crate) mod envelope_check;
 pub(crate) mod forwarded;

@@ -1,4 +1,4 @@
-//! The listener for other nodes: connections bounded in number, each asked for signs of life.
+//! The peer port's accept loop, with a connection limit and HTTP/2 keepalive pings.
 
 use std::{convert::Infallible, future::poll_fn, pin::pin, sync::Arc, time::Duration};
 
@@ -14,8 +14,8 @@ use tower::Service;
 
 use crate::{server::service::PeerService, transport::peer::generated::peer_server::PeerServer};
 
-/// Answers other nodes on this listener until `stopping` is true. Connections are cut then: whoever waits on one learns of it
-/// at once.
+/// Serves the peer protocol on `listener` until `stopping` becomes true. Connections are then closed abruptly, so that
+/// waiting peers notice immediately.
 pub(crate) async fn serve(listener: Box<dyn Listener>, service: PeerService, mut stopping: watch::Receiver<bool>) {
     let service = PeerServer::new(service)
         .max_decoding_message_size(limits::PEER_MESSAGE_BYTES_MAX)
@@ -24,7 +24,7 @@ pub(crate) async fn serve(listener: Box<dyn Listener>, service: PeerService, mut
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
-            // Whoever could stop it is gone: that is a stop too.
+            // A dropped sender also counts as a stop.
             _ = stopping.wait_for(|stopping| *stopping) => return,
             Some(_) = connections.join_next(), if !connections.is_empty() => continue,
             accepted = listener.accepted() => accepted,
@@ -68,7 +68,7 @@ pub(crate) async fn serve(listener: Box<dyn Listener>, service: PeerService, mut
                 }
                 connection.as_mut().graceful_shutdown();
             }
-            // How it ends is the other node's affair, and the next call's.
+            // Ignore connection errors. The other node sees them, and reconnects for its next call.
             let _ = connection.await;
             drop(slot);
         });

@@ -1,5 +1,5 @@
-//! What this node answers to others. The core's own calls pass the judge first; each works in a task of its own where its
-//! caller's going away must not break it off.
+//! The gRPC service of the peer protocol. Raft's messages must first pass the [envelope check](super::envelope_check).
+//! Work that must survive a disconnect of its caller runs in a separate task.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -31,11 +31,11 @@ use crate::{
     transport::peer::{Frame, frame, generated::peer_server::Peer, unreadable},
 };
 
-/// This node, as others call it.
+/// This node's implementation of the peer service.
 #[derive(Clone)]
 pub(crate) struct PeerService(pub(crate) Arc<Shared>);
 
-/// The envelope of a message. Where its sender has shown a certificate, it speaks for the node that is named there alone.
+/// Decodes a message's envelope. If the sender presented a certificate, the envelope must name the same node.
 fn envelope(certified: Option<CertifiedNode>, frame: &Frame) -> Result<Envelope, Status> {
     let envelope = Envelope::decode(&frame.envelope).map_err(|error| unreadable(&error))?;
     match certified {
@@ -47,7 +47,7 @@ fn envelope(certified: Option<CertifiedNode>, frame: &Frame) -> Result<Envelope,
     }
 }
 
-/// The node that the connection's certificate names, where one was shown.
+/// The node that the connection's certificate names, if there is one.
 fn certified<M>(request: &Request<M>) -> Option<CertifiedNode> {
     request.extensions().get::<CertifiedNode>().copied()
 }
@@ -56,18 +56,18 @@ pub(super) fn stopped(error: impl std::fmt::Display) -> Status {
     Status::unavailable(error.to_string())
 }
 
-/// The version in which whoever asked is answered.
+/// The protocol version for the response.
 fn spoken(asked: &Envelope) -> u8 {
     asked.version.min(PEER_VERSION)
 }
 
-/// An answer to whoever asked.
+/// Builds the response to the message with the envelope `asked`.
 fn answer(running: &Running, asked: &Envelope, body: bytes::Bytes) -> Frame {
     let from = End { node_id: running.identity.node_id, disk_id: running.identity.disk_id };
     frame(spoken(asked), running.identity.cluster_id, from, asked.from, body)
 }
 
-/// Runs what must not be broken off by a caller who goes away.
+/// Runs `work` in a separate task, so that it isn't cancelled if the caller disconnects.
 pub(super) async fn apart<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> Result<T, Status> {
     tokio::spawn(work).await.map_err(|_| Status::internal("the peer request failed"))
 }
@@ -81,7 +81,8 @@ impl PeerService {
     }
 }
 
-/// An entry that a newer release wrote is never skipped: a node that can't read it ends, before it has acknowledged it.
+/// Handles an append that can't be decoded. An entry from a newer release must never be skipped, so the node exits
+/// without acknowledging it.
 fn unappendable(error: &LogCodecError) -> Status {
     if error.is_of_newer_release() {
         semel_runtime::fatal::end(format!(
@@ -91,11 +92,12 @@ fn unappendable(error: &LogCodecError) -> Status {
     unreadable(error)
 }
 
-/// What the log has no room for is turned away before it is in it: the leader tries again, and this node goes on to vote.
+/// Decodes and checks an append. If the log has no space, it is rejected before Raft sees it: the leader retries, and
+/// this node can still vote.
 fn admitted(running: &Running, body: &bytes::Bytes) -> Result<Append, Status> {
     let append = decode_append(body).map_err(|error| unappendable(&error))?;
-    // The core trusts that a current leader has every committed entry, and would truncate them. It rejects a deposed leader
-    // itself, with the vote that makes it step down.
+    // openraft trusts that a current leader has every committed entry, and would truncate this log to match. Only check
+    // current leaders: openraft rejects a deposed one itself, with the vote that makes it step down.
     let ids = append.prev_log_id.into_iter().chain(append.entries.iter().map(|entry| entry.log_id));
     if running.forward.peers.history.contradicts(ids) && Some(append.vote) >= running.log.vote() {
         return Err(Status::failed_precondition("the leader lacks committed entries; a disk was rolled back"));
@@ -114,8 +116,8 @@ fn check_candidate(running: &Running, ask: &AskVote) -> Result<(), Status> {
     Ok(())
 }
 
-/// The appends of one stream that were taken in and are not answered yet. The core takes many at once, whatever their size: a
-/// node whose disk is slower than the leader's would hold them all.
+/// Backpressure for one stream of appends: limits the bytes that are received but not yet answered. openraft reads
+/// ahead regardless of size, so a follower with a slower disk than the leader's would otherwise buffer them all.
 struct Unanswered {
     room: Arc<Semaphore>,
     taken: Mutex<VecDeque<OwnedSemaphorePermit>>,
@@ -127,8 +129,8 @@ impl Unanswered {
         Self { room, taken: Mutex::default() }
     }
 
-    /// Waits until there is room for an append of so many bytes: one that is larger than all of it comes alone. False where
-    /// answers are no longer wanted.
+    /// Waits for capacity for an append of `bytes`. One that exceeds the whole limit waits until it is alone. Returns
+    /// false if the response stream has been dropped.
     async fn take(&self, bytes: usize) -> bool {
         let bytes = u32::try_from(bytes.min(limits::PEER_APPENDS_BYTES_MAX)).expect("the bound is far below 4 GiB");
         let room = Arc::clone(&self.room).acquire_many_owned(bytes).await;
@@ -136,11 +138,11 @@ impl Unanswered {
     }
 }
 
-/// Where the answers to a stream are given: once nobody wants them any more, nothing is taken in either.
+/// The response side of [`Unanswered`]. Dropping it also stops the stream from being read.
 struct Answering(Arc<Unanswered>);
 
 impl Answering {
-    /// The oldest is answered.
+    /// Releases the capacity of the oldest append.
     fn answered(&self) {
         self.0.taken.lock().pop_front();
     }
@@ -152,7 +154,7 @@ impl Drop for Answering {
     }
 }
 
-/// The appends of a stream, all of one sender to one receiver. What ends it early is left in `ended`.
+/// Decodes a stream of appends, which must all have the same envelope. An error ends it, and is stored in `ended`.
 fn appends(
     running: Arc<Running>,
     envelope: bytes::Bytes,
@@ -269,7 +271,7 @@ impl Peer for PeerService {
             && let Some(running) = &*self.0.running.load()
         {
             // A leader sends entries before it has synced them, so the restarted node may have acknowledged those too.
-            // That node keeps no record of this answer.
+            // Reporting them is safe, because that node doesn't record this answer as an acknowledgement.
             ours.last_log = ours.last_log.max(running.log.last());
         }
         self.0.heard(&asked, theirs);
@@ -310,7 +312,7 @@ impl Peer for PeerService {
         let frame = request.into_inner();
         let envelope = envelope(certified, &frame)?;
         let (left, asked) = Asked::decode(&frame.body).map_err(|error| unreadable(&error))?;
-        // A node that asks to be healed comes with a disk that the membership does not name yet.
+        // A node that asks to be rebuilt has a new disk id, which is not in the membership yet.
         let running = match &asked {
             Asked::Change { change: Change::Heal { .. }, .. } => self.0.admit_healing(&envelope)?,
             _ => self.0.admit_from(certified, &envelope).await?,
@@ -320,7 +322,7 @@ impl Peer for PeerService {
 }
 
 impl PeerService {
-    /// Everything that is asked of a leader and answered with how far it reaches.
+    /// Handles a forwarded request whose response is a log index and a time.
     async fn asked(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let (running, envelope, body) = self.admit(request).await?;
         let (left, asked) = Asked::decode(&body).map_err(|error| unreadable(&error))?;
@@ -348,7 +350,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_comes_faster_than_it_is_answered_waits() {
+    fn appends_wait_while_too_many_bytes_are_unanswered() {
         const HALF: usize = limits::PEER_APPENDS_BYTES_MAX / 2;
         let unanswered = Arc::new(Unanswered::new());
         let answering = Answering(Arc::clone(&unanswered));
@@ -356,16 +358,16 @@ mod tests {
             assert_eq!(unanswered.take(HALF).now_or_never(), Some(true));
         }
         assert_eq!(unanswered.take(1).now_or_never(), None);
-        assert_eq!(unanswered.take(0).now_or_never(), Some(true), "what holds no entries needs no room");
+        assert_eq!(unanswered.take(0).now_or_never(), Some(true), "an empty append needs no capacity");
         answering.answered();
         assert_eq!(unanswered.take(HALF).now_or_never(), Some(true));
-        // One that is larger than all there is comes alone.
+        // An append that exceeds the whole limit waits until it is alone.
         assert_eq!(unanswered.take(4 * HALF).now_or_never(), None);
         for _ in 0..3 {
             answering.answered();
         }
         assert_eq!(unanswered.take(4 * HALF).now_or_never(), Some(true));
-        // Whoever waits when the answers are given up learns of it.
+        // A waiter is released when the response stream is dropped.
         let waiting = unanswered.take(1);
         drop(answering);
         assert_eq!(waiting.now_or_never(), Some(false));

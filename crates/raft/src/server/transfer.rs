@@ -29,13 +29,13 @@ use crate::{
 /// Space needed per byte of the file: the file, and a store that compresses less well.
 const SPACE_FACTOR: u64 = 3;
 
-/// Answers an offer with the number of bytes that are here already.
+/// Answers an offer with the number of bytes of that file already received, so that the transfer can resume there.
 pub(super) async fn offer(running: &Running, body: &[u8]) -> Result<Bytes, Status> {
     let id = decode_offer(body).ok_or_else(|| Status::invalid_argument("the snapshot offer is truncated"))?;
     prepare(running, id).await.map(|(_, offset)| encode_offset(offset))
 }
 
-/// How far this node is with a snapshot from the leader; empty if it has none.
+/// Encodes this node's progress with a snapshot from the leader. Empty if there is no transfer.
 pub(super) fn progress(running: &Running) -> Bytes {
     let job = running.state.jobs.list().into_iter().find(|(name, _)| *name == Jobs::CATCH_UP);
     let interrupted =

@@ -1,8 +1,8 @@
 //! Commit history: a summary of the committed log, which members compare to detect a rolled-back disk.
 //!
-//! In Raft, all committed entries lie on one log: an index has one entry, and leaders never decrease along it. Two commit
-//! points that break this prove that a quorum forgot something. Uncommitted entries are never recorded, so crashes,
-//! partitions and truncation can't cause a contradiction, and losing a point can only hide one.
+//! In Raft, all committed entries belong to one log: each index has one entry, and terms never decrease along it. Two
+//! commit points that break this prove that a quorum forgot something. Uncommitted entries are never recorded, so
+//! crashes, partitions and truncation can't cause a false alarm, and losing a point can at worst hide a rollback.
 //!
 //! Logs can only fork where a leader begins, so the history keeps the first entries and the last entry of each leader. It
 //! outlives the log's compaction. A rolled-back node can win the same term twice; the digests tell those logs apart.
@@ -185,7 +185,7 @@ impl History {
         self.any_diverged.store(state.peers.values().any(|peer| peer.has_diverged), Ordering::Release);
     }
 
-    /// The members whose history contradicts this node's, each with the bound of its positions.
+    /// The members whose history contradicts this node's, each with an upper bound on its positions.
     pub(crate) fn diverged(&self) -> Vec<(End, Position)> {
         if !self.any_diverged.load(Ordering::Acquire) {
             return Vec::new();

@@ -1,18 +1,20 @@
-//! The log as the consensus core sees it: the log on disk below, the newest entries in memory above it.
+//! Raft log storage for openraft: the write-ahead log on disk, with the newest entries (the *tail*) cached in memory.
 //!
 //! # Invariants
 //!
-//! - L1. An append or a vote is acknowledged only after the log on disk has said that it is durable; both go through the one
-//!   queue of its writer, so they keep their order.
-//! - L2. The tail holds every entry that is not known to be durable: what the disk can't hand out yet is always in memory.
-//!   An entry leaves the tail from the front, and, while there is room, only once it is applied too.
-//! - L3. The entries in the tail follow each other, and the last of them is the last of the log.
-//! - L4. The disk is never asked for an index that the tail has: a truncation holds for the tail at once, and for the disk
-//!   only when its writer has come to it.
-//! - L5. Before entries are truncated, the log notes how far it had come, in a mark of this node itself. The others remember
-//!   those entries: without the note, a node that crashes before their replacements come looks like one that has lost them.
-//! - L6. A snapshot's last entry is committed, so entries that contradict it are truncated before the log goes on from it.
-//!   openraft 0.10.2 misses a shorter tail of a later term, and any tail that a crash during the installation has left.
+//! - L1. An append or a vote is acknowledged only after the write-ahead log has synced it. Both go through its writer's
+//!   single queue, so they stay in order.
+//! - L2. The tail holds every entry that is not known to be durable, so whatever can't be read from disk yet is in
+//!   memory. Entries are evicted from the front, and only after they are applied, unless the tail is over its hard
+//!   limit.
+//! - L3. The tail's entries are consecutive, and end with the last entry of the log.
+//! - L4. An index that the tail covers is never read from disk. A truncation takes effect in the tail immediately, but
+//!   on disk only when the writer reaches it.
+//! - L5. Before entries are truncated, the log records its last log id in a peer mark for this node itself. Other
+//!   members remember that it acknowledged those entries. Without the mark, a node that crashed before their
+//!   replacements arrived would fail the rejoin check as if it had lost them.
+//! - L6. A snapshot's last entry is committed, so conflicting entries are truncated before the log continues from it.
+//!   openraft 0.10.2 misses a shorter tail of a later term, and any tail left by a crash during the installation.
 
 mod commits;
 
@@ -48,14 +50,15 @@ use crate::base::{
     types::{LogEntry, LogId, Payload, Proposal, Types, Vote},
 };
 
-/// How far the state machine is: it tells, and the log evicts below it and measures against it.
+/// The state machine's progress. The log uses it to evict applied entries, and compaction to decide when a snapshot is
+/// due.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     /// One above the last applied index.
     applied: AtomicU64,
     /// The last applied time, ms.
     time: AtomicU64,
-    /// Bytes of entries appended since the last snapshot, about.
+    /// The approximate bytes of entries appended since the last snapshot.
     since_snapshot: AtomicU64,
 }
 
@@ -69,7 +72,7 @@ impl Progress {
         self.applied.load(Ordering::Acquire).checked_sub(1)
     }
 
-    /// The records' time is now at least this.
+    /// Raises the applied time to at least `time`.
     pub(crate) fn set_applied_time(&self, time: Time) {
         self.time.fetch_max(time.0, Ordering::AcqRel);
     }
@@ -79,34 +82,34 @@ impl Progress {
         Time(self.time.load(Ordering::Acquire))
     }
 
-    /// Bytes of entries since the last snapshot, about.
+    /// The approximate bytes of entries appended since the last snapshot.
     pub(crate) fn since_snapshot(&self) -> u64 {
         self.since_snapshot.load(Ordering::Relaxed)
     }
 
-    /// A snapshot was taken when so many bytes had been appended since the one before.
+    /// Subtracts the `bytes` of entries that a new snapshot covers.
     pub(crate) fn snapshot_taken(&self, bytes: u64) {
         let less = |now: u64| Some(now.saturating_sub(bytes));
         let _ = self.since_snapshot.try_update(Ordering::Relaxed, Ordering::Relaxed, less);
     }
 
-    /// What the log held at start above the newest snapshot.
+    /// Sets the bytes of entries that the log held after the newest snapshot at start-up.
     pub(crate) fn found(&self, bytes: u64) {
         self.since_snapshot.store(bytes, Ordering::Relaxed);
     }
 }
 
-/// The newest entries, and what is known of the whole log.
+/// The newest entries, and the state of the whole log.
 struct Tail {
     entries: VecDeque<LogEntry>,
-    /// Index of the first entry in the tail, of the next one to come where it is empty.
+    /// The index of the first entry in the tail, or of the next one to be appended if it is empty.
     first: u64,
     bytes: usize,
     /// One above the last index known to be durable.
     durable: u64,
     /// The last entry known to be durable.
     durable_last: Option<LogId>,
-    /// Counts truncations: what became durable before one proves nothing about indexes after it.
+    /// Counts truncations. A write that was submitted before one must not mark the replacement entries as durable.
     epoch: u64,
     last: Option<LogId>,
     /// The highest entry that was ever truncated (L5).
@@ -126,14 +129,15 @@ impl Tail {
         if self.entries.is_empty() {
             self.first = entry.log_id.index;
         }
-        assert_eq!(entry.log_id.index, self.next(), "L3: entries follow each other");
+        assert_eq!(entry.log_id.index, self.next(), "L3: the tail's entries are consecutive");
         self.bytes += entry_bytes(&entry);
         self.last = Some(entry.log_id);
         self.entries.push_back(entry);
     }
 
-    /// Evicts what is durable, while there is more than enough (L2). A node that catches up takes entries in faster than it
-    /// applies them: how many of those stay in memory is bounded too, and the others are read again when it comes to them.
+    /// Evicts durable entries while the tail is too large (L2). A node that is catching up receives entries faster than
+    /// it applies them, so unapplied entries have a higher limit of their own. Evicted ones are read back from disk to
+    /// be applied.
     fn evict(&mut self, applied: u64) {
         while self.first < self.durable
             && (self.bytes > limits::LOG_TAIL_UNAPPLIED_BYTES_MAX
@@ -150,7 +154,7 @@ impl Tail {
         }
     }
 
-    /// Answers the highest entry that was ever truncated, if anything is now.
+    /// Removes the entries after `last_kept`. If there were any, returns the highest log id that was ever truncated.
     fn truncate(&mut self, last_kept: Option<LogId>) -> Option<LogId> {
         if last_kept >= self.last {
             return None;
@@ -184,7 +188,7 @@ impl Tail {
     }
 }
 
-/// What an entry takes in memory, roughly.
+/// An entry's approximate size in memory.
 fn entry_bytes(entry: &LogEntry) -> usize {
     const FIXED: usize = 128;
     match &entry.payload {
@@ -194,7 +198,7 @@ fn entry_bytes(entry: &LogEntry) -> usize {
     }
 }
 
-/// The log. Clones are the same log.
+/// The Raft log. Clones share it.
 #[derive(Clone)]
 pub(crate) struct LogStore {
     wal: Wal,
@@ -205,10 +209,10 @@ pub(crate) struct LogStore {
 }
 
 impl LogStore {
-    /// The log over what was found on the disk.
+    /// Opens the log from the state that recovery found on disk.
     ///
     /// # Errors
-    /// When the disk holds what this release can't read, or can't be read.
+    /// If the disk can't be read, or holds a format that this release doesn't support.
     pub(crate) fn open(wal: Wal, recovered: &Recovered, progress: Arc<Progress>) -> io::Result<Self> {
         let purged = recovered.purged.as_ref().map(|purged| codec::decode_log_id(&purged.payload));
         let purged = purged.transpose().map_err(io::Error::other)?;
@@ -246,56 +250,56 @@ impl LogStore {
         self.tail.lock().pending.front().map_or(Duration::ZERO, Instant::elapsed)
     }
 
-    /// The last entry there is.
+    /// The last entry, whether or not it is durable.
     pub(crate) fn last(&self) -> Option<LogId> {
         self.tail.lock().last
     }
 
-    /// The highest entry that this log has ever held, also where a leader has had it truncated since (L5).
+    /// The highest entry that this log has ever held, even if it has since been truncated (L5).
     pub(crate) fn highest_held(&self) -> Option<LogId> {
         let tail = self.tail.lock();
         tail.last.max(tail.truncated)
     }
 
-    /// The last entry known to be durable: what this node has held to, come what may.
+    /// The last entry known to be durable, which survives any crash.
     pub(crate) fn durable_last(&self) -> Option<LogId> {
         self.tail.lock().durable_last
     }
 
-    /// Tells the first index that is not known to be durable.
+    /// Returns a function that gives the first index not known to be durable.
     pub(crate) fn durable(&self) -> Durable {
         let tail = Arc::clone(&self.tail);
         Arc::new(move || tail.lock().durable)
     }
 
-    /// Up to where the log was purged.
+    /// The last purged entry.
     pub(crate) fn purged(&self) -> Option<LogId> {
         self.tail.lock().purged
     }
 
-    /// Waits until what was purged is known to be so after a crash too.
+    /// Waits until the latest purge is durable.
     ///
     /// # Errors
-    /// When the log can't be written, or is closed.
+    /// If the log can't be written, or is closed.
     pub(crate) async fn keep_purged(&self) -> io::Result<()> {
         let Some(purged) = self.purged() else { return Ok(()) };
         let (told, kept) = oneshot::channel();
         self.wal.room().await.map_err(stop)?;
-        // Whoever has given up waiting needs no word.
+        // The receiver may have stopped waiting.
         self.wal.purge(purged_frame(&purged), move |written| drop(told.send(written)));
         kept.await.map_err(io::Error::other)?.map_err(stop)
     }
 
-    /// Truncates the entries that can't be in one log with this committed one (L6). What is left ends before it, so the core
-    /// purges that when it starts. Call it before anything else writes to the log. Blocks on the disk.
+    /// Truncates the entries that conflict with this committed one (L6). The remaining entries end before it, so
+    /// openraft purges them when it starts. Call it before anything else writes to the log. Blocks on the disk.
     ///
     /// # Errors
-    /// When the log can't be read.
+    /// If the log can't be read.
     pub(crate) fn discard_conflicts(&self, committed: LogId) -> io::Result<()> {
         let (mut kept, Some(last)) = (self.purged(), self.last()) else { return Ok(()) };
         let id_at = |index: u64| io::Result::Ok(read_wal(&self.wal, index..index + 1, 0)?.pop().map(|it| it.log_id));
         let mut start = kept.map_or(0, |id| id.index + 1);
-        // Two entries of one leader are always in one log.
+        // Two entries of the same leader never conflict.
         let agrees = last.leader_id == committed.leader_id
             || committed.index < start
             || if last.index < committed.index { last < committed } else { id_at(committed.index)? == Some(committed) };
@@ -317,7 +321,7 @@ impl LogStore {
         Ok(())
     }
 
-    /// Truncates in memory, and notes on the disk how far the log had come (L5). Returns whether anything was truncated.
+    /// Truncates the tail, and queues a mark with the log's previous end (L5). Returns whether anything was truncated.
     fn truncate_tail(&self, last_kept: Option<LogId>) -> bool {
         let truncated = self.tail.lock().truncate(last_kept);
         if truncated.is_some() {
@@ -332,12 +336,12 @@ impl LogStore {
         self.tail.lock().vote
     }
 
-    /// The entries of `range` that there are, up to about so many bytes.
+    /// Reads the existing entries of `range`, up to about `bytes_max`.
     pub(crate) async fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<LogEntry>> {
         self.entries(range, bytes_max).await
     }
 
-    /// The entries of `range` that there are, from the tail where it has them.
+    /// Reads the existing entries of `range`, from the tail if it has the first of them, and otherwise from disk.
     async fn entries(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<LogEntry>> {
         let range = {
             let tail = self.tail.lock();
@@ -351,10 +355,10 @@ impl LogStore {
             if range.start >= tail.first {
                 return Ok(bounded(tail.entries.range(offsets(&range, tail.first)), bytes_max));
             }
-            // Not a step into the tail: where it is ahead of the disk, the disk still holds what the tail has replaced.
+            // Stop where the tail begins, because the disk may still hold entries that the tail has replaced (L4).
             if planted!(TailCrossed) { range } else { range.start..range.end.min(tail.first) }
         };
-        // Entries below the tail are durable (L2). A purge may take them away meanwhile: then nobody needs them.
+        // Entries before the tail are durable (L2). They may be purged meanwhile, but then they aren't needed.
         let wal = self.wal.clone();
         blocking_pool::run(move || read_wal(&wal, range, bytes_max)).await.map_err(io::Error::other)?
     }
@@ -569,8 +573,9 @@ impl RaftLogStorage<Types> for LogStore {
         let far = if planted!(PurgePastSnapshot) { self.progress.applied() } else { None };
         let log_id = LogId { index: far.unwrap_or(log_id.index), ..log_id };
         self.tail.lock().purge(log_id);
-        // Lazy: the core must not wait for it, and after a crash the purge only has to be said again. One that stands for a
-        // snapshot which was sent is waited for before that is acknowledged ([`LogStore::keep_purged`]).
+        // Don't wait for the write: openraft must not block on it, and can repeat the purge after a crash. The
+        // exception is the purge for a received snapshot, which is synced before that is acknowledged
+        // ([`LogStore::keep_purged`]).
         self.wal.purge(purged_frame(&log_id), stop_if_failed);
         Ok(())
     }
@@ -584,7 +589,7 @@ pub(crate) fn frame(entry: &LogEntry) -> WalEntry {
     WalEntry { index: entry.log_id.index, term: entry.log_id.leader_id.term, payload: codec::encode_entry(entry) }
 }
 
-/// A log that can't be written is the end of the process, unless it was closed on purpose.
+/// Ends the process after a failed log write, unless the log was closed on purpose.
 fn stop(error: WalError) -> io::Error {
     if !matches!(error, WalError::Closed) {
         fatal::end(format!("the log can't be written: {error}"));

@@ -1,5 +1,5 @@
-//! The state of a stopped node at a position: the newest good snapshot below it, and the committed log on top, applied as
-//! the node itself would. Nothing in the data directory is changed.
+//! Offline log replay: reconstructs a stopped node's state at a given position. It loads the newest good snapshot
+//! before that position, and applies the committed log as the node would. The data directory is not modified.
 
 use std::{io, path::Path, sync::Arc};
 
@@ -27,7 +27,7 @@ use crate::{
     storage::state_machine::stored_membership,
 };
 
-/// Why there is no such state.
+/// Why the state can't be reconstructed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplayError {
     /// The directory holds no log.
@@ -45,7 +45,7 @@ pub enum ReplayError {
     /// An entry can't be read.
     #[error("the log contains an entry that cannot be decoded")]
     Entry(#[source] io::Error),
-    /// What led to the position is gone.
+    /// The entries that lead to the position were purged.
     #[error("position {position} was purged: the log starts at entry {first}, and no valid snapshot is old enough")]
     Purged {
         /// The position.
@@ -53,13 +53,13 @@ pub enum ReplayError {
         /// The first entry of the log.
         first: u64,
     },
-    /// The log goes on behind the newest good snapshot, with a gap.
+    /// There is a gap between the newest good snapshot and the log.
     #[error("the log starts at entry {first}, and no valid snapshot covers the entries before it")]
     NoSnapshot {
         /// The first entry of the log.
         first: u64,
     },
-    /// Nobody can say yet what stands at the position.
+    /// The position is not known to be committed.
     #[error(
         "position {position} is not known to be committed on this node; the highest committed \
          position is {highest}"
@@ -67,10 +67,10 @@ pub enum ReplayError {
     NotCommitted {
         /// The position.
         position: Position,
-        /// The highest known one.
+        /// The highest position known to be committed.
         highest: Position,
     },
-    /// A restore went on far above the position.
+    /// A restore jumped over the position.
     #[error("position {position} does not exist because a restore skipped it")]
     Skipped {
         /// The position.
@@ -84,15 +84,16 @@ impl From<EngineError> for ReplayError {
     }
 }
 
-/// Makes an empty engine for a state of about so many bytes.
+/// Creates an empty storage engine for a state of about this many bytes.
 pub type MakeEngine<'a> = &'a dyn Fn(u64) -> Result<Arc<dyn Engine>, EngineError>;
 
-/// The state of the stopped node whose data directory is `dir`: at `position`, or at the highest one that is known to be
-/// committed. What is known: the entries up to `applied` (what the node's store holds), those in a snapshot, and all durable
-/// ones where the node is the only voter.
+/// The state of the stopped node in `dir` at `position`, or at the highest position known to be committed.
+///
+/// An entry is known to be committed if it is at or before `applied` (the store's applied index) or in a snapshot. If
+/// the node is the only voter, every durable entry is.
 ///
 /// # Errors
-/// [`ReplayError`], also where the position was purged.
+/// [`ReplayError`], for example if the position was purged.
 pub fn state_at(
     disk: &dyn Disk,
     dir: &Path,
@@ -105,10 +106,10 @@ pub fn state_at(
 
 /// The state of a stopped node after its whole log, for a backup.
 ///
-/// The last entries may have been acknowledged without this node learning of it, so they are applied too. That is the
-/// history the cluster would have had with this node as its next leader, and the quarantine after a restore covers
-/// whatever happened instead. The exception is an end of writes, which would allow a restore without quarantine: the
-/// replay stops before one that is not known to be committed.
+/// The last entries may have been acknowledged to clients without this node learning that they were committed, so they
+/// are applied too. That is the history the cluster would have had with this node as its next leader, and the
+/// quarantine after a restore covers whatever happened instead. The exception is a `WritesEnded` command, which would
+/// allow a restore without quarantine: the replay stops before one that is not known to be committed.
 pub fn salvage(disk: &dyn Disk, dir: &Path, engine: MakeEngine<'_>) -> Result<Records, ReplayError> {
     Replay { includes_tail: true, ..open(disk, dir, None, None, engine)? }.run()
 }
@@ -150,7 +151,7 @@ fn state_next(records: &Records) -> u64 {
     crate::storage::state_machine::applied(&records.mark()).map_or(0, |id| id.index + 1)
 }
 
-/// The newest good snapshot that is not above the position; else the empty state.
+/// Loads the newest good snapshot at or before `position`, or else an empty state.
 fn base(
     disk: &dyn Disk,
     files: &[(u64, std::path::PathBuf)],
@@ -177,7 +178,7 @@ fn base(
                 })
             })
         });
-        // Rows come before the proof that the file is whole: the state counts only with the last of them.
+        // Damage may show only at the end of the file, so the state is valid only once every row has loaded.
         match records::loaded(Arc::clone(&engine), &mut rows) {
             Ok(records) => return Ok(records),
             Err(error) if damaged => {
@@ -193,7 +194,7 @@ fn base(
 struct Replay {
     log: WalView,
     node_id: NodeId,
-    /// The last entry that is known to be committed whoever votes.
+    /// The last index that a snapshot or the store shows to be committed.
     known: Option<u64>,
     /// Whether entries that are not known to be committed are applied.
     includes_tail: bool,
@@ -233,7 +234,8 @@ impl Replay {
         self.wanted.is_some_and(|wanted| self.position() >= wanted)
     }
 
-    /// Of one voter alone, what is durable is committed. The first membership is so by itself.
+    /// Whether an entry is known to be committed. If this node is the only voter, every durable entry is, including the
+    /// first membership.
     fn is_committed(&self, entry: &LogEntry, members: &Membership) -> bool {
         let alone = |members: &Membership| members.voter_ids().all(|node| node == self.node_id);
         let is_known = self.known.is_some_and(|known| entry.log_id.index <= known);
@@ -244,8 +246,8 @@ impl Replay {
             }
     }
 
-    /// Whether the replay includes an entry that may not be committed. Of one that ends the writes, it applies the
-    /// commands before that end, and stops.
+    /// Whether the replay continues with an entry that may not be committed. If the entry contains `WritesEnded`, this
+    /// applies the commands before that, and returns false.
     fn continues_with(&self, entry: &LogEntry) -> bool {
         let mark = self.records.mark();
         // An entry of an older leader than the snapshot's was superseded when the snapshot was installed.
@@ -299,8 +301,9 @@ impl Replay {
         Ok(())
     }
 
-    /// How many of the entry's commands are to be applied: all, or those up to the wanted position. The first position of
-    /// an entry is its sweep's, each command has one after it, and a restore goes on at its own.
+    /// How many of the entry's commands to apply to reach the wanted position. An entry's first position belongs to its
+    /// sweep of expired deadlines, and each command takes the next one. A restore command jumps to its own first
+    /// position.
     fn taken(&self, entry: &Entry) -> Result<usize, ReplayError> {
         let all = entry.commands.len();
         let Some(wanted) = self.wanted else { return Ok(all) };
@@ -315,7 +318,7 @@ impl Replay {
             Some((at, first_position)) if within > at && wanted < first_position => {
                 Err(ReplayError::Skipped { position: wanted })
             }
-            // Behind the restore, commands are counted from its position on.
+            // After the restore command, positions count from its first position.
             Some((at, first_position)) if within > at => {
                 let behind = usize::try_from(wanted.0 - first_position.0).unwrap_or(usize::MAX);
                 Ok(all.min(behind.saturating_add(at + 1)))

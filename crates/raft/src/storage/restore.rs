@@ -1,6 +1,9 @@
-//! Lays out a node's data directory from a backup: a snapshot file and a log that continues from it, as a long-running
-//! node would have them. The first entry after the snapshot is the restore's first command, so no client's command can
-//! be applied before it.
+//! Restore from a backup: writes a data directory with a snapshot file and a log that continues from it, as a
+//! long-running node would have. The first entry after the snapshot is the restore's *first command*, which fences off
+//! the old cluster's claims, so no client's command can be applied before it.
+//!
+//! The *gap* is the time between the backup and the end of the old cluster. Writes in it may be lost, so their keys may
+//! have run without leaving a record.
 //!
 //! # Invariants
 //!
@@ -10,8 +13,8 @@
 //! - T3. A node that has the restored state but not the first command never leads: a member that has received the
 //!   snapshot, but not yet the log after it, requests no votes. Otherwise two such members could elect a leader that
 //!   discards the uncommitted command, and the cluster would go on as if nothing had been lost.
-//! - T4. Unless the operator gives the gap's end, it is no earlier than any known write or any clock that was consulted.
-//!   Otherwise a lost request could prove that it is new.
+//! - T4. Unless the operator gives the gap's end, it is no earlier than any known write or any clock that was
+//!   consulted. Otherwise a retry of a lost request could seem to have been first sent after the gap, and run again.
 
 use std::{
     borrow::Cow,
@@ -52,19 +55,19 @@ use crate::{
     storage::log_store::LogStore,
 };
 
-/// The log entry that the restored state stands for: everything in the state came before it.
+/// The log index of the restored snapshot.
 const BASE_INDEX: u64 = 1;
-/// Its term, in which the restoring node leads.
+/// The term of the restored snapshot, whose leader is the restoring node.
 const BASE_TERM: u64 = 1;
 
-/// What is known of the time between the backup and the old cluster's end.
+/// What is known about the gap between the backup and the end of the old cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Gap {
-    /// Nothing: the quarantine lasts until somebody ends it.
+    /// Its end is unknown. The quarantine lasts until an operator ends it.
     Unknown,
-    /// The old cluster was surely dead then.
+    /// The old cluster had certainly stopped by this time.
     EndedBy(Time),
-    /// There is none: its writes had ended when the backup was made.
+    /// There is no gap, because the old cluster had stopped accepting writes before the backup.
     None,
 }
 
@@ -81,7 +84,7 @@ pub struct FirstCommand {
     /// Whether the gap ends now, and so depends on the clocks.
     ends_now: bool,
     actor: Sealed,
-    /// Follows the restore if nothing was lost.
+    /// The command that ends the quarantine immediately, if nothing was lost.
     ended: Option<QuarantineEnded>,
     /// Whether nothing was lost, and the backup's feature level can record that.
     is_move: bool,
@@ -94,10 +97,10 @@ pub struct FirstCommand {
 }
 
 impl FirstCommand {
-    /// The first command of what is restored now, at `wall`.
+    /// Builds the first command for a restore at the time `wall`.
     ///
     /// # Errors
-    /// Where `gap` or the clock doesn't fit the backup, whose small state is `globals`.
+    /// If `gap` or the clock is inconsistent with the backup, whose cluster-wide state is `globals`.
     pub fn new(globals: &Globals, is_final: bool, wall: Time, gap: Gap, actor: Sealed) -> Result<Self, RestoreError> {
         let formed = globals.formed.as_ref().ok_or(RestoreError::Unformed)?;
         match gap {
@@ -108,7 +111,7 @@ impl FirstCommand {
             _ => {}
         }
         Self::check_clock(wall, globals.time, gap)?;
-        // The entry's sweep and the command itself come first.
+        // The entry's sweep and the command itself take two positions.
         let least = globals.position.0.saturating_add(2).saturating_add(formed.limits.restore_position_gap);
         let first_position = match gap {
             // The old cluster was itself restored by a clock that ran ahead.
@@ -144,8 +147,9 @@ impl FirstCommand {
         })
     }
 
-    /// Checks that the clock can date the gap's end (T4). One that is before a write is late by an unknown amount, unless
-    /// the old cluster's time ran ahead. Only the operator can tell, and then gives the end.
+    /// Checks that the clock can date the gap's end (T4). A clock that shows a time before the last write is slow by an
+    /// unknown amount, unless the old cluster's time ran ahead. Only the operator can tell which, by giving the gap's
+    /// end.
     ///
     /// # Errors
     /// [`RestoreError::ClockBehind`].
@@ -195,7 +199,7 @@ impl FirstCommand {
         Self { statement: Some(receipts_trusted(self.actor.clone(), detail)), ..self }
     }
 
-    /// Every fence below it is stale in the restored cluster.
+    /// The restored cluster's first position. Every fence below it is stale.
     pub fn first_position(&self) -> Position {
         self.first_position
     }
@@ -230,7 +234,7 @@ pub const RECEIPTS_TRUSTED: &[u8] = br#"{"receipts_trusted":true}"#;
 
 /// The command that records the operator's statement about receipts.
 pub fn receipts_trusted(actor: Sealed, detail: Sealed) -> Logged {
-    // The command ignores the deed.
+    // `Noted` requires a deed, but this command ignores it.
     Logged::from(Command::ReceiptsTrusted(Cow::Owned(Noted { deed: Deed::BackupMade, actor, detail })))
 }
 
@@ -244,7 +248,7 @@ pub fn receipts_statement(gap_start: Option<Time>) -> String {
     )
 }
 
-/// The places of a restore in a data directory.
+/// The paths that a restore uses in a data directory.
 struct Places {
     dir: PathBuf,
 }
@@ -289,15 +293,16 @@ fn has_log(disk: &dyn Disk, dir: &Path) -> Result<bool, RestoreError> {
     }
 }
 
-/// Where a backup that is on its way into this data directory is put. Cleared away with everything else of its attempt.
+/// The path for a backup that is being uploaded to this data directory. [`clear`] removes it with the attempt's other
+/// files.
 pub fn incoming(dir: &Path) -> PathBuf {
     Places { dir: dir.to_owned() }.staging().join("incoming")
 }
 
-/// Marks the directory as one in which a restore is under way, after clearing away what an earlier one has left.
+/// Removes the leftovers of any earlier attempt, and marks the directory as being restored.
 ///
 /// # Errors
-/// [`RestoreError::Occupied`]; the disk's.
+/// [`RestoreError::Occupied`] if the directory holds a log or snapshots, or a disk error.
 pub fn begin(disk: &dyn Disk, dir: &Path) -> Result<(), RestoreError> {
     let places = Places { dir: dir.to_owned() };
     clear(disk, dir)?;
@@ -309,10 +314,10 @@ pub fn begin(disk: &dyn Disk, dir: &Path) -> Result<(), RestoreError> {
     Ok(disk.sync_dir(&places.staging())?)
 }
 
-/// Clears away what a restore that was broken off has left (T2); of one that was finished, its marker alone.
+/// Removes the leftovers of an interrupted restore (T2). After a finished one, only its staging files are removed.
 ///
 /// # Errors
-/// The disk's.
+/// Any disk error.
 pub fn clear(disk: &dyn Disk, dir: &Path) -> Result<(), RestoreError> {
     let places = Places { dir: dir.to_owned() };
     let marker = places.marker();
@@ -327,15 +332,16 @@ pub fn clear(disk: &dyn Disk, dir: &Path) -> Result<(), RestoreError> {
         for name in listed(disk, &dir)? {
             disk.remove(&dir.join(name))?;
         }
-        // Also where it is empty: a process that died here may have removed what a loss of power would bring back, without the marker.
+        // Sync even an empty directory. A process may have died after unsynced removals, and a power loss would bring
+        // those files back when the marker is gone.
         match disk.sync_dir(&dir) {
             Err(error) if error.is_not_found() => {}
             synced => synced?,
         }
     }
-    // Nor may a log go again that such a process has moved into its place.
+    // Likewise sync a rename of the log that such a process made, so that a power loss can't undo it.
     disk.sync_dir(dir)?;
-    // The marker last: until then all of it is known to be left over.
+    // Remove the marker last, because it identifies the other files as leftovers.
     for name in listed(disk, &places.staging())?.iter().filter(|name| !marker.ends_with(name)) {
         disk.remove(&places.staging().join(name))?;
     }
@@ -343,35 +349,35 @@ pub fn clear(disk: &dyn Disk, dir: &Path) -> Result<(), RestoreError> {
     Ok(disk.sync_dir(&places.staging())?)
 }
 
-/// Whether a log that ends here holds nothing but what a restore has laid out.
+/// Whether a log that ends at `last` holds only what a restore wrote.
 pub(crate) fn is_laid_out(last: &LogId) -> bool {
     last.leader_id.term == BASE_TERM && last.index == BASE_INDEX + 1
 }
 
-/// Whether a node whose last entry is this one, by its log or by a snapshot, has a restored state without its first command
-/// (T3): then it has no entry of that index, which one of a cluster that is just forming has.
+/// Whether a node whose last log id is `last` has received a restored snapshot, but not the first command (T3). A newly
+/// bootstrapped cluster passes through the same log id, but has that entry in its log instead of in a snapshot.
 pub(crate) fn is_without_first_command(last: Option<LogId>, log: &LogStore) -> bool {
     let is_base = |id: LogId| id.leader_id.term == BASE_TERM && id.index == BASE_INDEX;
     last.is_some_and(is_base) && (log.last() < last || log.purged() == last)
 }
 
-/// What a restored node is.
+/// The inputs for writing a restored node's data directory.
 pub struct Restoring {
-    /// Whose log it will be.
+    /// The identity for the new log.
     pub identity: Identity,
     /// The members of the new cluster, this node among them.
     pub members: BTreeMap<NodeId, Member>,
-    /// The backup's small state.
+    /// The backup's cluster-wide state.
     pub globals: Globals,
     /// The first command.
     pub first: FirstCommand,
 }
 
-/// Lays out the data directory `dir`, in which [`begin`] was called, with the rows of a backup. Afterwards it is that of a
-/// node which has been in the new cluster from its beginning, and starts as any other (T1).
+/// Writes the data directory `dir` from the rows of a backup, after [`begin`]. The node can then start like any other
+/// member of the new cluster (T1).
 ///
 /// # Errors
-/// The rows', the disk's. The directory is then still one of a node in no cluster.
+/// An error from the rows or the disk. The node is then still in no cluster.
 pub fn lay_out(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -404,11 +410,11 @@ pub fn lay_out(
     disk.sync_dir(&places.dir)?;
     disk.rename(&places.staged_wal(), &places.wal())?;
     disk.sync_dir(&places.dir)?;
-    // What is left is a marker that the next start would remove.
+    // Only the marker remains, which the next start would otherwise remove.
     clear(&**disk, dir)
 }
 
-/// The rows with the mark in its place among them.
+/// Inserts the row for the applied-index mark into `rows`, in key order.
 fn with_mark(
     mark: Bytes,
     rows: &mut dyn Iterator<Item = Result<Row, EngineError>>,
@@ -436,7 +442,7 @@ fn with_mark(
     })
 }
 
-/// A log that was purged up to `base`, voted for its own node in that term, and holds one entry.
+/// Writes a log that is purged up to `base`, has a vote for its own node in that term, and holds `entry`.
 fn write_log(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -450,7 +456,7 @@ fn write_log(
     let told = || {
         let sender = sender.clone();
         move |result| {
-            // Whoever waits for it is below.
+            // The receiver is read below.
             let _ = sender.send(result);
         }
     };
@@ -462,7 +468,8 @@ fn write_log(
     let entry = LogEntry { log_id, payload: Payload::Normal(Proposal::new(entry)) };
     wal.append(vec![crate::storage::log_store::frame(&entry)], told());
     while writer.step() == Step::Again {}
-    // The writer's last act is to write down that all of it was acknowledged.
+    // Seal the log, which records that all these writes are complete, so that damage to them isn't taken for a torn
+    // write.
     writer.seal();
     drop((writer, sender));
     let mut durable = 0;

@@ -1,4 +1,5 @@
-//! The state machine as the consensus core sees it: the records, and the snapshot files.
+//! The replicated state machine for openraft: applies committed entries to the records, and builds and installs
+//! snapshots.
 
 use std::{
     collections::VecDeque,
@@ -45,16 +46,16 @@ use crate::{
     storage::log_store::{LogStore, Progress},
 };
 
-/// How soon a snapshot is wanted.
+/// Whether a snapshot is written at full speed.
 #[derive(Clone, Copy)]
 pub(crate) enum Urgency {
-    /// The core waits for it, or it takes the place of a lost one.
+    /// At full speed, because openraft is waiting for it, or it replaces a damaged one.
     AtOnce,
-    /// Calls go first.
+    /// Throttled, so that requests go first.
     AtLeisure,
 }
 
-/// A snapshot file, and the directory in which it lies.
+/// A snapshot file, and the snapshot directory that holds it.
 #[derive(Clone)]
 pub(crate) struct SnapshotFile {
     file: snapshot::store::Snapshot,
@@ -62,12 +63,12 @@ pub(crate) struct SnapshotFile {
 }
 
 impl SnapshotFile {
-    /// A file of this directory.
+    /// Pairs a file with its directory.
     pub(crate) fn new(file: snapshot::store::Snapshot, store: Arc<SnapshotStore>) -> Self {
         Self { file, store }
     }
 
-    /// The index of the last entry in it.
+    /// The snapshot's last log index.
     pub(crate) fn index(&self) -> u64 {
         self.file.meta.index
     }
@@ -76,18 +77,18 @@ impl SnapshotFile {
         FileId::of(&self.store, &self.file)
     }
 
-    /// Its bytes from `offset` on, to be sent.
+    /// Reads the file from `offset` on, to send it.
     pub(crate) fn pieces_from(&self, offset: u64) -> Result<SnapshotPieces, SnapshotError> {
         inbox::missing_pieces(&self.store, &self.file, offset)
     }
 
-    /// A member could make nothing of what it was sent: the file is read again, and is sent no more where it is bad.
+    /// Verifies the file again after a member has rejected it. If it is damaged, it is not sent again.
     pub(crate) fn verify_again(&self) -> Result<(), SnapshotError> {
         self.store.verify_again(&self.file)
     }
 }
 
-/// What the state machine and its snapshots are made of. Clones share it.
+/// The state machine: the records, their snapshots and what both depend on. Clones share it.
 #[derive(Clone)]
 pub(crate) struct StateMachine {
     pub log: LogStore,
@@ -101,17 +102,17 @@ pub(crate) struct StateMachine {
     pub progress: Arc<Progress>,
     pub metrics: Arc<Metrics>,
     pub space: Arc<Space>,
-    /// A snapshot that was written before the core was asked for one.
+    /// A snapshot that `compaction` has already written, for openraft's next `build_snapshot`.
     pub prepared: Arc<Mutex<Option<CoreSnapshot>>>,
 }
 
-/// How far a mark says the log is applied; `None` for nothing. Every mark that consensus makes holds a membership, an empty
-/// one at least.
+/// The last applied log id in a store's mark, or `None` if nothing was applied. Every mark that this crate writes has
+/// an encoded membership, even an empty one, so its absence means a fresh store.
 pub(crate) fn applied(mark: &Mark) -> Option<LogId> {
     (!mark.membership.is_empty()).then(|| log_id(mark.term, mark.node, mark.index))
 }
 
-/// The membership of a mark or of a snapshot; none before the first entry.
+/// Decodes the membership of a mark or a snapshot. It is empty before the first entry.
 pub(crate) fn stored_membership(bytes: &[u8]) -> io::Result<StoredMembership> {
     match bytes.is_empty() {
         true => Ok(StoredMembership::default()),
@@ -119,7 +120,7 @@ pub(crate) fn stored_membership(bytes: &[u8]) -> io::Result<StoredMembership> {
     }
 }
 
-/// What the consensus core knows of a snapshot file. One of the state before the first entry has no log id.
+/// Converts a snapshot file's metadata to openraft's. A snapshot from before the first entry has no log id.
 pub(crate) fn core_meta(meta: &snapshot::SnapshotMeta) -> io::Result<SnapshotMeta> {
     let decode = |bytes: &Bytes| codec::decode_log_id(bytes).map_err(io::Error::other);
     let last_log_id = (!meta.log_id.is_empty()).then(|| decode(&meta.log_id)).transpose()?;
@@ -150,7 +151,7 @@ impl StateMachine {
             }
             commands => commands,
         };
-        // A broken invariant must not stay hidden in a task: whoever waits would wait for good.
+        // End the process on a panic. Otherwise it would only kill this task, and callers would wait forever.
         match catch_unwind(AssertUnwindSafe(|| self.records.apply(mark, commands.as_ref()))) {
             Ok(answers) => {
                 if let Some(entry) = commands {
@@ -204,8 +205,8 @@ impl StateMachine {
         newest.map(|file| self.core_snapshot(file)).transpose()
     }
 
-    /// The snapshot that the core knows of. It takes one for granted whose log was purged: where all were found bad, one is
-    /// written anew.
+    /// The current snapshot, for openraft. It assumes that one exists once the log has been purged, so if all were
+    /// found damaged, this writes a new one.
     fn current_snapshot(&self) -> io::Result<Option<CoreSnapshot>> {
         let applied = applied(&self.records.mark()).map(|id| id.index);
         let newest = self.snapshots.newest_presumed(applied).map_err(io::Error::other)?;
@@ -223,8 +224,8 @@ impl StateMachine {
         Ok(Snapshot { meta, snapshot: SnapshotFile { file, store: Arc::clone(&self.snapshots) } })
     }
 
-    /// Writes a snapshot of the state as of a flush boundary, while applying goes on. Where nothing was applied since the
-    /// newest one, that one is it.
+    /// Writes a snapshot of the state as of a flush boundary, while entries continue to be applied. If nothing was
+    /// applied since the newest snapshot, returns that one.
     pub(crate) fn write_snapshot(&self, haste: Urgency) -> io::Result<CoreSnapshot> {
         self.write_view(self.records.snapshot().map_err(io::Error::other)?, haste)
     }
@@ -237,7 +238,7 @@ impl StateMachine {
 
     fn write_view(&self, view: View, haste: Urgency) -> io::Result<CoreSnapshot> {
         let id = applied(&view.mark);
-        // A file that a start has found is read here only where it would be the answer: else that is left to the scrub, at its pace.
+        // Verify a file found at start-up only if it would be returned. Otherwise leave that to the rate-limited scrub.
         let presumed = self.snapshots.newest_presumed(id.map(|id| id.index)).map_err(io::Error::other)?;
         if presumed.is_some_and(|presumed| presumed.meta.index >= view.mark.index)
             && let Some(newest) = self.newest_snapshot()?
@@ -277,7 +278,7 @@ impl StateMachine {
         self.core_snapshot(file)
     }
 
-    /// The file as one of this node's own: one that lies elsewhere is copied, and verified here.
+    /// Returns the file if it is in this node's snapshot directory. Otherwise copies it there, and verifies the copy.
     fn own(&self, SnapshotFile { file, store }: SnapshotFile) -> Result<snapshot::store::Snapshot, SnapshotError> {
         if Arc::ptr_eq(&store, &self.snapshots) {
             return Ok(file);
@@ -304,10 +305,10 @@ impl StateMachine {
     }
 }
 
-/// A snapshot as the consensus core hands it around.
+/// openraft's snapshot type.
 pub(crate) type CoreSnapshot = openraft::type_config::alias::SnapshotOf<Types, SnapshotFile>;
 
-/// Runs what blocks on the disk where that is allowed.
+/// Runs `job` on the blocking pool.
 async fn blocking<T: Send + 'static>(job: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     blocking_pool::run(job).await.map_err(io::Error::other)?
 }
@@ -334,14 +335,15 @@ impl RaftStateMachine<Types> for StateMachine {
             if matches!(&entry.payload, EntryPayload::Normal(proposal) if proposal.is_deferred()) {
                 entry = self.log.load(entry.log_id, &mut ahead).await?;
             }
-            // Whoever catches up applies faster than the store is written; a leader proposes no more than it takes.
+            // Backpressure for a node that is catching up, and applies faster than the store flushes. A leader already
+            // limits what it proposes.
             self.records.wait_for_overlay_room().await;
             let answers = self.apply_entry(&entry, &mut membership);
             self.progress.set_applied(entry.log_id.index);
             if let Some(responder) = responder {
                 responder.send(answers);
             }
-            // A long replay leaves the thread to others now and then.
+            // Yield now and then during a long replay.
             tokio::task::consume_budget().await;
         }
         Ok(())
@@ -365,7 +367,8 @@ impl RaftStateMachine<Types> for StateMachine {
 impl RaftSnapshotBuilder<Types> for StateMachine {
     type SnapshotData = SnapshotFile;
 
-    /// An error here is the end of the core: so what may fail for want of room was tried before, where it can be tried again.
+    /// openraft treats an error here as fatal. So `compaction`, which can retry after a full disk, normally prepares
+    /// the file first.
     async fn build_snapshot(&mut self) -> io::Result<CoreSnapshot> {
         if let Some(prepared) = self.prepared.lock().take() {
             return Ok(prepared);

@@ -1,4 +1,4 @@
-//! Several nodes in one process, over loopback: what a cluster does when nodes come, go, and can't hear each other.
+//! Cluster tests: several nodes in one process over loopback, with crashes, restarts and partitions.
 
 mod disks;
 mod forwarding;
@@ -17,13 +17,13 @@ use tokio::{net::TcpListener, task::JoinHandle};
 
 use super::*;
 
-/// Longer than any wait in here on a busy machine.
+/// A timeout that is long enough for any wait in these tests, even on a busy machine.
 const AT_MOST: Duration = Duration::from_secs(30);
 
-/// Who changes the membership.
+/// The actor for membership changes, as the audit log records it.
 const BY: &str = "file:1";
 
-/// What stands in the cluster's audit chain: what was done, by whom, to what.
+/// The rows of the cluster's audit log: the action, the actor and the detail.
 fn audited(consensus: &Consensus) -> Vec<String> {
     let records = consensus.records();
     let state = records.read();
@@ -35,7 +35,7 @@ fn audited(consensus: &Consensus) -> Vec<String> {
     rows.collect()
 }
 
-/// A node of a cluster on a disk that forgets what was not synced.
+/// A cluster node on a simulated disk that loses unsynced writes in a crash.
 struct Member {
     id: NodeId,
     disk: FaultDisk,
@@ -75,9 +75,9 @@ impl Member {
         self.running = Some((consensus, stop, server));
     }
 
-    /// Starts again on what the disk holds.
+    /// Restarts the node from its disk.
     async fn start(&mut self) {
-        // While it was down, its port may have been lent to a connection of somebody else's.
+        // While the node was down, its port may have been taken as another connection's source port.
         let until = tokio::time::Instant::now() + AT_MOST;
         let listener = loop {
             match TcpListener::bind(&self.addresses.peer).await {
@@ -89,10 +89,10 @@ impl Member {
         self.start_on(listener).await;
     }
 
-    /// The process dies: what was not synced is lost, and with it the store unless `keep_store`.
+    /// Kills the process. Unsynced writes are lost, and so is the store unless `keep_store`.
     async fn kill(&mut self, keep_store: bool) {
-        let (consensus, stop, server) = self.running.take().expect("it runs");
-        // First it is silent: what it says after the disk was looked at would be said by nobody.
+        let (consensus, stop, server) = self.running.take().expect("the node is running");
+        // Disconnect it first, so that it can't acknowledge anything after the disk's state is captured.
         self.cut.cut();
         stop.send_replace(true);
         server.await.unwrap();
@@ -108,14 +108,14 @@ impl Member {
     }
 
     fn consensus(&self) -> &Consensus {
-        &self.running.as_ref().expect("it runs").0
+        &self.running.as_ref().expect("the node is running").0
     }
 
     fn is_running(&self) -> bool {
         self.running.is_some()
     }
 
-    /// Everything that it has applied, row by row.
+    /// All rows of its applied state.
     fn dump(&self) -> Vec<Row> {
         let view = self.consensus().records().snapshot().unwrap();
         view.rows.into_scan().unwrap().map(|row| row.unwrap()).collect()
@@ -127,7 +127,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Nodes that run and are in no cluster.
+    /// Starts nodes that are in no cluster.
     async fn unformed(count: u64) -> Self {
         let mut members = Vec::new();
         for id in 1..=count {
@@ -149,18 +149,18 @@ impl Cluster {
     }
 
     fn member(&mut self, id: NodeId) -> &mut Member {
-        self.members.iter_mut().find(|member| member.id == id).expect("a node of this id")
+        self.members.iter_mut().find(|member| member.id == id).expect("the node exists")
     }
 
     fn node(&self, id: NodeId) -> &Consensus {
-        self.members.iter().find(|member| member.id == id).expect("a node of this id").consensus()
+        self.members.iter().find(|member| member.id == id).expect("the node exists").consensus()
     }
 
     fn live(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| member.is_running())
     }
 
-    /// The leader, once those that run and are not cut off agree on one.
+    /// Waits until all running, connected nodes agree on a leader, and returns it.
     async fn leader(&self) -> &Consensus {
         let id = wait_long(|| {
             let reachable = || self.live().filter(|member| !member.cut.is_cut());
@@ -172,14 +172,14 @@ impl Cluster {
         self.node(id.await)
     }
 
-    /// A node that follows.
+    /// Any connected follower.
     async fn follower(&self) -> &Consensus {
         let leader = self.leader().await.status().node_id;
         let follower = self.live().find(|member| member.id != leader && !member.cut.is_cut());
         follower.expect("there is a follower").consensus()
     }
 
-    /// Claims on whoever leads, until it is answered.
+    /// Claims a key on the current leader, retrying until it gets a result.
     async fn claim(&self, key: u64) -> Applied {
         let until = tokio::time::Instant::now() + AT_MOST;
         loop {
@@ -192,7 +192,7 @@ impl Cluster {
         }
     }
 
-    /// All that run have applied the same, and hold the same.
+    /// Waits until all running nodes have applied the same entries, and asserts that their states are equal.
     async fn agree(&self) {
         let position = self.leader().await.records().figures().position;
         let same = || {
@@ -206,7 +206,7 @@ impl Cluster {
             let dumps: Vec<_> = self.live().map(Member::dump).collect();
             if same().is_some() {
                 let is_same = dumps.windows(2).all(|pair| pair[0] == pair[1]);
-                // An idle leader ticks now and then: only dumps of one moment can be compared.
+                // An idle leader may tick between two dumps, so retry until they are of the same moment.
                 if is_same || tokio::time::Instant::now() > until {
                     assert!(is_same, "the replicas differ");
                     return;
@@ -226,13 +226,13 @@ async fn wait_long<T>(found: impl Fn() -> Option<T>) -> T {
         }
     })
     .await
-    .expect("it comes to be")
+    .expect("the condition holds in time")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_form_one_cluster_and_every_node_answers() {
     let cluster = Cluster::new(3).await;
-    // The same set again, on any node, changes nothing; another set is refused.
+    // Repeating `init` with the same members changes nothing on any node. Other members are refused.
     for id in 1..=3 {
         let again = wait_until_answered(|| cluster.node(id).init(cluster.addresses(), init())).await;
         assert_eq!(again, Bootstrapped { cluster_id: ClusterId([2; 16]), created: false }, "node {id}");
@@ -244,7 +244,7 @@ async fn three_nodes_form_one_cluster_and_every_node_answers() {
     for id in 1..=3 {
         let node = cluster.node(id);
         node.read_barrier().await.unwrap();
-        assert!(node.records().figures().position >= first.index, "a barrier shows what was answered before it");
+        assert!(node.records().figures().position >= first.index, "a barrier covers all earlier results");
         assert!(is_in_progress(&node.propose(claim(1)).await.unwrap()), "node {id}");
         let own = node.propose(claim(100 + id)).await.unwrap();
         assert!(node.records().figures().position >= own.index, "an answer is given after it is applied here");
@@ -267,7 +267,7 @@ async fn three_nodes_form_one_cluster_and_every_node_answers() {
     cluster.agree().await;
 }
 
-/// Asks until it is done: of a busy machine a leader may say for a moment that it has reached no quorum lately.
+/// Retries on `unavailable`. On a busy machine, a leader may briefly believe that it has lost its quorum.
 async fn done<T, F: Future<Output = Result<T, Refusal>>>(call: impl Fn() -> F) -> T {
     let until = tokio::time::Instant::now() + AT_MOST;
     loop {
@@ -293,7 +293,7 @@ async fn wait_until_answered<T, F: Future<Output = Result<T, FormError>>>(call: 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_init_that_can_not_reach_all_writes_nothing() {
+async fn an_init_that_cannot_reach_every_node_writes_nothing() {
     let mut cluster = Cluster::unformed(3).await;
     let addresses = cluster.addresses();
     cluster.member(3).kill(true).await;
@@ -302,7 +302,7 @@ async fn an_init_that_can_not_reach_all_writes_nothing() {
     let mut others = addresses.clone();
     others.remove(&1);
     assert!(matches!(cluster.node(1).init(others, init()).await, Err(FormError::NotNamed { node_id: 1 })));
-    // Node 2's address under node 3's name.
+    // List node 2's address as node 3's.
     let mut swapped = addresses.clone();
     swapped.insert(3, addresses[&2].clone());
     let refused = cluster.node(1).init(swapped, init()).await.unwrap_err();
@@ -317,7 +317,7 @@ async fn an_init_that_can_not_reach_all_writes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_two_inits_at_once_at_most_one_succeeds() {
+async fn at_most_one_of_two_concurrent_inits_succeeds() {
     for round in 0..4 {
         let cluster = Cluster::unformed(3).await;
         let other = Init { cluster_id: ClusterId([9; 16]), lineage_id: LineageId([9; 16]), ..init() };
@@ -336,12 +336,12 @@ async fn of_two_inits_at_once_at_most_one_succeeds() {
             .filter_map(|member| member.consensus().shared.running.load_full())
             .map(|running| running.identity.cluster_id)
             .collect();
-        assert!(logs.len() <= 1, "two clusters were begun");
+        assert!(logs.len() <= 1, "two clusters have logs");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_cluster_survives_the_death_of_any_node_and_brings_it_back_by_its_log() {
+async fn the_cluster_survives_any_crash_and_the_node_catches_up_from_the_log() {
     let mut cluster = Cluster::new(3).await;
     for round in 0..3_u64 {
         let dead = match round {
@@ -381,7 +381,7 @@ async fn a_node_that_is_far_behind_catches_up_by_snapshot() {
     assert!(snapshot > 100);
     cluster.agree().await;
     assert!(is_in_progress(&cluster.claim(2149).await));
-    // What it was sent is what it starts from.
+    // Without its store, it restarts from the snapshot that it received.
     cluster.member(behind).kill(false).await;
     cluster.claim(9999).await;
     cluster.member(behind).start().await;
@@ -389,7 +389,7 @@ async fn a_node_that_is_far_behind_catches_up_by_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_goes_where_it_is_sent_under_load() {
+async fn leadership_transfers_succeed_under_load() {
     let cluster = Arc::new(Cluster::new(3).await);
     let done = Arc::new(AtomicU64::new(0));
     let (loaded, counted) = (Arc::clone(&cluster), Arc::clone(&done));
@@ -401,7 +401,7 @@ async fn leadership_goes_where_it_is_sent_under_load() {
     });
     for round in 0..4_u64 {
         let to = 1 + round % 3;
-        // Asked of a node that mostly does not lead.
+        // Send the request to a node that is usually a follower.
         cluster.node(1 + (round + 1) % 3).transfer(to, BY, AT_MOST).await.unwrap();
         wait_long(|| (cluster.node(to).status().role == NodeRole::Leader).then_some(())).await;
     }
@@ -411,7 +411,7 @@ async fn leadership_goes_where_it_is_sent_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_cut_off_refuses_and_the_others_go_on() {
+async fn a_partitioned_leader_refuses_requests_and_the_majority_continues() {
     let mut cluster = Cluster::new(3).await;
     cluster.claim(1).await;
     let cut = cluster.leader().await.status().node_id;
@@ -444,11 +444,11 @@ async fn wait_long_async<T, F: Future<Output = Option<T>>>(found: impl Fn() -> F
         }
     })
     .await
-    .expect("it comes to be")
+    .expect("the condition holds in time")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_majority_nothing_is_decided_and_with_it_all_goes_on() {
+async fn nothing_commits_until_a_majority_is_back() {
     let mut cluster = Cluster::new(3).await;
     cluster.claim(1).await;
     for id in [1, 2] {
@@ -481,7 +481,7 @@ async fn nodes_are_added_promoted_and_removed_and_ids_are_never_used_again() {
     follower.promote(4, BY, AT_MOST).await.unwrap();
     wait_long(|| (cluster.node(4).status().role == NodeRole::Follower).then_some(())).await;
     cluster.agree().await;
-    // The leader itself is removed: another leads first.
+    // Removing the leader transfers leadership first.
     let leader = cluster.leader().await.status().node_id;
     cluster.leader().await.remove(leader, false, BY, AT_MOST).await.unwrap();
     cluster.member(leader).kill(true).await;
@@ -493,7 +493,7 @@ async fn nodes_are_added_promoted_and_removed_and_ids_are_never_used_again() {
     assert_eq!(refused.code, Code::WrongState, "{refused}");
     cluster.claim(2).await;
     cluster.agree().await;
-    // What was done once stands in the audit chain once, however often and on whatever node it was asked for.
+    // Each change is audited once, however often and on whichever node it was requested.
     let Addresses { peer, client } = address;
     let expected = [
         format!(r#"member_added file:1 {{"node_id":4,"peer":"{peer}","client":"{client}"}}"#),
@@ -513,7 +513,7 @@ async fn a_wiped_disk_never_votes_and_is_replaced() {
     member.kill(false).await;
     member.disk = FaultDisk::new();
     member.start().await;
-    // It is contacted under the disk that it has lost.
+    // The other members still address it by its lost disk id.
     wait_long(|| (cluster.node(wiped).status().role == NodeRole::WaitingForReplace).then_some(())).await;
     let refused = cluster.node(wiped).init(cluster.addresses(), init()).await.unwrap_err();
     assert!(matches!(refused, FormError::WaitingForReplace), "{refused}");
@@ -526,13 +526,13 @@ async fn a_wiped_disk_never_votes_and_is_replaced() {
     assert_eq!(done, [format!(r#"member_replaced file:1 {{"node_id":{wiped}}}"#)]);
     cluster.claim(2).await;
     cluster.agree().await;
-    // Now it counts: without another one there still is a majority.
+    // The new disk votes, so the cluster survives the loss of another node.
     let other = cluster.live().map(|m| m.id).find(|id| *id != wiped && *id != leader.status().node_id).unwrap();
     cluster.member(other).kill(true).await;
     assert!(is_in_progress(&cluster.claim(2).await));
 }
 
-/// Whoever leads since a moment ago may not have heard of a node yet: that doesn't make its disk a lost one.
+/// A new leader may not have heard from a node yet. That must not make the node's disk count as lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_healthy_disk_is_not_replaced_by_a_leader_that_has_not_heard_of_it_yet() {
     let mut cluster = Cluster::new(3).await;
@@ -557,7 +557,7 @@ async fn a_healthy_disk_is_not_replaced_by_a_leader_that_has_not_heard_of_it_yet
 }
 
 impl Cluster {
-    /// The leader that those besides `without` agree on.
+    /// Waits until all nodes except `without` agree on a leader, and returns it.
     async fn leader_among(&self, without: &[NodeId]) -> &Consensus {
         let id = wait_long(|| {
             let mut leaders = self

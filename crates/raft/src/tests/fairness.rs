@@ -1,4 +1,4 @@
-//! Tenants that propose beside each other. Judged by positions and counts: how fast this machine is tells nothing.
+//! Tests of fairness between tenants. They compare positions and counts, so they don't depend on the machine's speed.
 
 use std::pin::pin;
 
@@ -6,9 +6,9 @@ use futures_util::{FutureExt, future::maybe_done};
 
 use super::*;
 
-/// Commands of the flood in one call.
+/// The number of commands in each of the flood's calls.
 const AT_ONCE: u64 = 256;
-/// Calls of the flood at once: more than a line may hold and what is in flight.
+/// The flood's concurrent calls: enough to fill a tenant's queue and the window.
 const CALLS: usize = 256;
 const IN_FLIGHT: u64 = (limits::PROPOSALS_IN_FLIGHT_MAX * limits::ENTRY_COMMANDS_MAX) as u64;
 
@@ -21,7 +21,7 @@ pub(super) fn elsewhere(name: &str, key: u64) -> Arc<Logged> {
     Arc::new(Logged::from(Command::Claim(Claim { record, ..claim }.into())))
 }
 
-/// A node with both tenants that waits for long: how long anything takes is not what is judged.
+/// A node with two tenants, and a propose timeout that is long enough never to matter.
 async fn patient() -> Consensus {
     let disk: Arc<dyn Disk> = Arc::new(FaultDisk::new());
     let engines = Arc::new(MemoryEngines::default());
@@ -36,11 +36,12 @@ async fn patient() -> Consensus {
     consensus
 }
 
-/// How many positions pass while each of a few commands of the quiet tenant waits, in order.
+/// For each of five commands of the quiet tenant, how many positions pass while it waits. Sorted.
 async fn overtaken_by(consensus: &Consensus) -> [u64; 5] {
     let mut overtaken_by = [0; 5];
     for (key, commands) in (0..).zip(&mut overtaken_by) {
-        // Queued first: what passes while this thread is kept from its processor has overtaken nobody.
+        // Queue the command before reading the position. Commands applied while this thread is descheduled have not
+        // overtaken it.
         let mut proposed = pin!(maybe_done(tokio::task::unconstrained(consensus.propose(elsewhere("quiet", key)))));
         proposed.as_mut().now_or_never();
         let before = consensus.records().read().globals().position;
@@ -52,9 +53,9 @@ async fn overtaken_by(consensus: &Consensus) -> [u64; 5] {
     overtaken_by
 }
 
-/// Whoever comes waits for the bytes in front: of commands that are as large as several entries one is in flight.
+/// A command waits for all the bytes ahead of it, so only one command the size of several entries may be in flight.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_commands_of_one_tenant_are_few_in_flight() {
+async fn only_one_oversized_command_is_in_flight() {
     let consensus = patient().await;
     let claim = claim_of(0);
     let labels = Sealed::plain(vec![1; limits::PROPOSALS_IN_FLIGHT_MAX * limits::ENTRY_BYTES_MAX]);
@@ -67,13 +68,13 @@ async fn large_commands_of_one_tenant_are_few_in_flight() {
         .collect();
     wait_for(|| (consensus.queued().0 > limits::PROPOSALS_IN_FLIGHT_MAX).then_some(())).await;
     let before = overtaken_by(&consensus).await;
-    // A large one and its own, each behind the sweep of its entry.
+    // Four positions: one large command and the quiet one, each after its entry's sweep.
     assert!(before[4] <= 4, "so many came before: {before:?}");
     flood.iter().for_each(tokio::task::JoinHandle::abort);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_tenants_flood_leaves_the_others_calls_served_in_their_turn() {
+async fn one_tenants_flood_does_not_starve_another() {
     let consensus = patient().await;
     let refused = Arc::new(AtomicU64::new(0));
     let commands: Vec<_> = (0..AT_ONCE).map(claim).collect();
@@ -86,7 +87,7 @@ async fn one_tenants_flood_leaves_the_others_calls_served_in_their_turn() {
                         if let Err(refusal) = answer {
                             assert_eq!(refusal.code, Code::RateLimited, "{refusal:?}");
                             refused.fetch_add(1, Ordering::Relaxed);
-                            // A call that is refused at once waits for nothing: it must let others run.
+                            // A refused call returns without waiting, so yield to let other tasks run.
                             tokio::task::yield_now().await;
                         }
                     }
@@ -97,8 +98,8 @@ async fn one_tenants_flood_leaves_the_others_calls_served_in_their_turn() {
     wait_for(|| (refused.load(Ordering::Relaxed) > 0).then_some(())).await;
 
     let before = overtaken_by(&consensus).await;
-    // What was in flight, its own entry, and a few that were on their way between the two looks. A plain queue has the whole
-    // line of the flood besides.
+    // Allow for the commands in flight, the command's own entry, and a few that passed between the two readings. With a
+    // single FIFO queue, the flood's whole backlog would come first too.
     let most = IN_FLIGHT + 3 * limits::ENTRY_COMMANDS_MAX as u64;
     assert!(before[2] <= most, "so many commands came before: {before:?}");
     let (queued, _) = consensus.queued();

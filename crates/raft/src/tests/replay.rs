@@ -1,4 +1,4 @@
-//! A stopped node's state at a position is what the node itself held there.
+//! Tests that an offline replay reproduces the state that the node itself had at each position.
 
 use super::*;
 use crate::storage::replay::{ReplayError, state_at};
@@ -17,7 +17,7 @@ fn dumped(records: &Records) -> String {
     String::from_utf8(text).unwrap()
 }
 
-/// Claims and ticks; every third key twice.
+/// Claims 40 keys: 20 singly, with every third one repeated, and 20 in a batch.
 async fn work(node: &Node, from: u64) {
     for key in from..from + 20 {
         node.claim(key).await;
@@ -29,13 +29,13 @@ async fn work(node: &Node, from: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_dump_after_a_crash_is_that_of_the_uninterrupted_twin() {
+async fn replaying_a_crashed_disk_gives_the_live_nodes_state() {
     let node = Node::new().await;
     node.consensus.propose(open_tenant()).await.unwrap();
     work(&node, 0).await;
     node.consensus.snapshot_now().await.unwrap();
     work(&node, 100).await;
-    // What was acknowledged is durable; what the node holds beyond is not asked for.
+    // Every acknowledged write is durable, and the test relies on no others.
     let crashed = node.disk.crashed(Crash::LoseUnsynced);
     let before: Vec<String> = crashed.paths().iter().map(|path| path.display().to_string()).collect();
     let records = node.consensus.records();
@@ -51,7 +51,7 @@ async fn the_dump_after_a_crash_is_that_of_the_uninterrupted_twin() {
     let after: Vec<String> = crashed.paths().iter().map(|path| path.display().to_string()).collect();
     assert_eq!(before, after, "nothing in the directory is touched");
 
-    // From the log alone it is the same, and every position on the way is there, within entries too.
+    // Without snapshots the result is the same, and earlier positions can be reached too, even within an entry.
     let without = crashed.copy();
     node.snapshots().iter().for_each(|path| without.remove(path).unwrap());
     assert_eq!(dumped(&replayed(&without, None).unwrap()), lived);
@@ -66,7 +66,7 @@ async fn the_dump_after_a_crash_is_that_of_the_uninterrupted_twin() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_snapshot_is_passed_over_and_a_purged_position_is_refused() {
+async fn a_damaged_snapshot_is_skipped_and_a_purged_position_is_refused() {
     let node = Node::new().await;
     node.consensus.propose(open_tenant()).await.unwrap();
     let early = node.claim(1).await.index.0;
@@ -81,7 +81,7 @@ async fn a_damaged_snapshot_is_passed_over_and_a_purged_position_is_refused() {
     }
     let lived = dumped(&node.consensus.records());
     let crashed = loop {
-        // A purge is written without anybody waiting for it.
+        // A purge is written lazily, so retry until it is durable.
         let crashed = node.disk.crashed(Crash::LoseUnsynced);
         match replayed(&crashed, Some(early)) {
             Err(ReplayError::Purged { .. }) => break crashed,

@@ -41,7 +41,7 @@ pub(super) fn is_indeterminate(applied: &Applied) -> bool {
         if reason.tag == semel_records::data::ReasonTag::Restored)
 }
 
-/// A cluster that has worked: key 1 is owned, by the fence that is answered.
+/// A cluster in which key 1 is claimed, and that claim's fence.
 async fn worked() -> (Node, Fence) {
     let node = Node::new().await;
     node.consensus.propose(open_tenant()).await.unwrap();
@@ -68,7 +68,7 @@ async fn restored(gap: Gap) -> (Node, Fence) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restored_cluster_goes_on_in_quarantine_under_a_new_id() {
+async fn a_restored_cluster_starts_in_quarantine_under_a_new_id() {
     let (mut node, old_fence) = restored(Gap::Unknown).await;
     for _ in 0..2 {
         let formed = node.consensus.records().read().globals().formed.clone().unwrap();
@@ -76,7 +76,7 @@ async fn a_restored_cluster_goes_on_in_quarantine_under_a_new_id() {
         assert_eq!(node.consensus.status().cluster_id, Some(NEW));
         let stale = node.consensus.propose(suspend(1, old_fence)).await.unwrap();
         assert_eq!(stale.answer.unwrap_err().code, Code::StaleFence, "every older fence is refused");
-        assert!(stale.index.0 > 1 << 60, "positions go on from the restore's time");
+        assert!(stale.index.0 > 1 << 60, "positions continue from the restore's time");
         assert!(is_indeterminate(&node.claim(1).await) && is_indeterminate(&node.claim(2).await));
         node = node.crash(false).await.unwrap();
         node.consensus.read_barrier().await.unwrap();
@@ -84,7 +84,7 @@ async fn a_restored_cluster_goes_on_in_quarantine_under_a_new_id() {
     let ended = QuarantineEnded { actor: Sealed::plain(&b"ops"[..]) };
     node.consensus.propose(Arc::new(Logged::from(Command::QuarantineEnded(&ended)))).await.unwrap().answer.unwrap();
     assert!(fence(&node.claim(3).await).0 > 1 << 60);
-    assert!(is_indeterminate(&node.claim(2).await), "what was marked stays");
+    assert!(is_indeterminate(&node.claim(2).await), "a held key stays held");
     node.consensus.snapshot_now().await.unwrap();
     let again = node.consensus.init_single(addresses(), init()).await.unwrap();
     assert!(!again.created && again.cluster_id == NEW);
@@ -92,7 +92,7 @@ async fn a_restored_cluster_goes_on_in_quarantine_under_a_new_id() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_gap_there_is_no_quarantine_and_old_fences_are_stale_all_the_same() {
+async fn without_a_gap_there_is_no_quarantine_but_old_fences_are_stale() {
     let (node, old_fence) = restored(Gap::None).await;
     assert!(fence(&node.claim(2).await).0 > 1 << 60);
     assert!(is_in_progress(&node.claim(1).await));
@@ -129,7 +129,7 @@ async fn a_gap_and_a_clock_that_do_not_fit_the_backup_are_refused() {
     assert!(matches!(command(true, now, early), Err(RestoreError::GapEndsEarly { .. })));
     let told = command(true, now, early).unwrap_err().to_string();
     assert_eq!(told, format!("the gap ends before the backup was made, at {}", now.text()), "in the form of --gap-end");
-    // A backup of a restored cluster, on a machine whose clock stands before that restore.
+    // Restore the backup of a restored cluster, on a machine whose clock is before that earlier restore.
     let mut later = globals.clone();
     later.position = Position(now.0 << 20);
     let command = |wall| FirstCommand::new(&later, true, wall, Gap::Unknown, Sealed::default());
@@ -180,10 +180,10 @@ async fn one_fast_clock_does_not_set_the_time_of_a_restored_cluster() {
     assert_eq!(restore(right, [right, ahead, ahead]), (right, right));
 }
 
-/// Whichever call of the disk fails, and whatever a crash then takes: the node is in no cluster and can be restored again, or
-/// it is restored.
+/// Fails each disk call in turn, and then crashes. The node must be either fully restored, or in no cluster and able to
+/// repeat the restore.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broken_off_restore_can_be_repeated() {
+async fn an_interrupted_restore_can_be_repeated() {
     let (old, _) = worked().await;
     let (globals, rows) = rows(&old.consensus.records());
     old.consensus.shutdown().await;
@@ -213,7 +213,7 @@ async fn a_broken_off_restore_can_be_repeated() {
         disk.heal();
         let disk = disk.crashed(Crash::LoseUnsynced);
         clear(&disk, dir).unwrap();
-        // What was cleared away stays away.
+        // The cleanup must survive another crash.
         let disk = disk.crashed(Crash::LoseUnsynced);
         let has_log = wal::Wal::identity(&disk, &dir.join("wal")).is_ok_and(|log| log.is_some());
         match attempt(&disk) {
@@ -222,7 +222,7 @@ async fn a_broken_off_restore_can_be_repeated() {
             Err(error) => panic!("call {nth}: {error}"),
         }
         assert!(matches!(attempt(&disk), Err(RestoreError::Occupied)));
-        // Now and then all the way: it starts, and its first command is applied.
+        // In a sample of the cases, also start the node and check that its first command is applied.
         if nth % 16 == 0 {
             let consensus = start(&disk, &Arc::default()).await.unwrap();
             consensus.read_barrier().await.unwrap();

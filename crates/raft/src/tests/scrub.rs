@@ -1,4 +1,4 @@
-//! Damage that shows while a node runs.
+//! Tests of corruption that the scrubber finds while a node runs.
 
 use semel_storage::store::snapshot::store::{Condition, SnapshotStore};
 
@@ -12,14 +12,14 @@ async fn scrubbing(disk: &FaultDisk, engines: &Arc<MemoryEngines>) -> Consensus 
     Consensus::start(options).await.unwrap()
 }
 
-/// A claim of so many bytes.
+/// A claim with `bytes` of padding.
 fn large(key: u64, bytes: usize) -> Arc<Logged> {
     let claim = claim_of(key);
     Arc::new(Logged::from(Command::Claim(Claim { labels: Some(Sealed::plain(vec![9; bytes])), ..claim }.into())))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damage_in_a_sealed_segment_ends_the_node_with_a_line_that_says_where() {
+async fn damage_in_a_sealed_segment_ends_the_node_and_names_the_location() {
     let (disk, engines) = (FaultDisk::new(), Arc::new(MemoryEngines::default()));
     let consensus = scrubbing(&disk, &engines).await;
     consensus.init_single(addresses(), init()).await.unwrap();
@@ -41,7 +41,7 @@ async fn damage_in_a_sealed_segment_ends_the_node_with_a_line_that_says_where() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_that_rots_is_replaced() {
+async fn a_corrupt_snapshot_is_replaced() {
     let (disk, engines) = (FaultDisk::new(), Arc::new(MemoryEngines::default()));
     let consensus = scrubbing(&disk, &engines).await;
     consensus.init_single(addresses(), init()).await.unwrap();
@@ -50,7 +50,7 @@ async fn a_snapshot_that_rots_is_replaced() {
         consensus.propose(claim(key)).await.unwrap();
         consensus.snapshot_now().await.unwrap();
     }
-    // Of one that reaches as far as the state no second is written: it waits for something to be new in it.
+    // A replacement is written only if the state is newer than the newest good snapshot, so change it.
     consensus.propose(claim(3)).await.unwrap();
     let files = || {
         let paths = disk.paths().into_iter();
@@ -69,14 +69,14 @@ async fn a_snapshot_that_rots_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_leaves_the_one_that_a_start_has_found_to_the_scrub_and_the_purge_follows_that() {
+async fn an_unverified_snapshot_delays_the_purge_until_it_is_scrubbed() {
     let node = Node::new().await;
     node.consensus.propose(open_tenant()).await.unwrap();
     let first = node.consensus.snapshot_now().await.unwrap();
     for key in 0..2 * limits::PURGE_MARGIN_ENTRIES {
         node.claim(key).await;
     }
-    // The same files as a start finds them, and no scrub.
+    // Reopen the snapshot files as at start-up, without a scrubber.
     let running = node.consensus.shared.running.load_full().unwrap();
     let found =
         SnapshotStore::open(Arc::new(node.disk.clone()), Path::new(DIR).join("snapshots"), running.state.owner, []);

@@ -1,14 +1,15 @@
-//! A node crashes after a snapshot has reached its disk, and before the entries that contradict it have left its log.
+//! Tests of L6: a node crashes after saving a snapshot, but before truncating the log entries that conflict with it.
 
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 
 use super::*;
 use crate::storage::log_store::LogStore;
 
-/// The node that wrote the tail, while it led.
+/// The deposed leader that wrote the stale tail.
 const DEPOSED: NodeId = 9;
 
-/// Replaces the log of the snapshot's term by a deposed leader's, which ends `beyond` entries after the snapshot.
+/// Replaces the entries of the snapshot's term with a deposed leader's, which end `beyond` entries after the snapshot.
+/// Then restarts the node.
 async fn start_over_a_stale_tail(is_later_term: bool, beyond: i64, keep_store: bool) {
     let node = Node::new().await;
     node.consensus.propose(open_tenant()).await.unwrap();
@@ -41,7 +42,7 @@ async fn start_over_a_stale_tail(is_later_term: bool, beyond: i64, keep_store: b
     let log = consensus.shared.running.load_full().unwrap().log.clone();
     let kept = log.read(0..u64::MAX, usize::MAX).await.unwrap();
     assert!(kept.iter().all(|entry| entry.log_id.leader_id.node_id != DEPOSED), "the stale entries are gone");
-    assert!(log.last().is_some_and(|last| last.index >= snapshot), "the log goes on from the snapshot");
+    assert!(log.last().is_some_and(|last| last.index >= snapshot), "the log continues from the snapshot");
     for key in 0..5 {
         assert!(is_in_progress(&consensus.propose(claim(key)).await.unwrap()), "key {key} is still claimed");
     }

@@ -1,5 +1,5 @@
-//! The way to other members as the consensus core uses it: over [`peer::member`](crate::transport::peer::member), one client for each
-//! member and purpose.
+//! openraft's network layer, implemented over [`peer::member`](crate::transport::peer::member), with one client for
+//! each member and kind of traffic.
 //!
 //! Heartbeats and votes get the longest election timeout. openraft suggests about one heartbeat interval, which a distant or
 //! busy member would never meet, but it also accepts later responses.
@@ -49,7 +49,7 @@ use crate::{
     },
 };
 
-/// Makes a client for each member.
+/// openraft's factory for member clients.
 pub(crate) struct Network {
     pub peers: Arc<Peers>,
     pub identity: Identity,
@@ -83,7 +83,7 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
-/// A member, for one purpose of the core's.
+/// openraft's client for one member and one kind of traffic.
 pub(crate) struct NetworkClient {
     client: MemberClient,
     peers: Arc<Peers>,
@@ -98,7 +98,7 @@ fn unreachable(error: &LinkError) -> RPCError<Types> {
 }
 
 impl NetworkClient {
-    /// The member has said that it keeps this: it is held against it should it come back with less.
+    /// Records what the member has acknowledged, so that its rejoin check fails if it restarts with less.
     fn acknowledged(&self, vote: Option<Vote>, log: Option<LogId>) {
         self.peers.tracker.acknowledged(self.client.to, vote, log);
     }
@@ -137,8 +137,8 @@ impl NetworkClient {
             return Ok(answers.boxed());
         }
         let (this, mut input) = (&*self, input);
-        // The core's pause after a failure lies in its stream: whoever fails to connect without having asked for an item
-        // is called again at once, without end.
+        // Take the first item before connecting. openraft implements its backoff inside this stream, so failing without
+        // polling it would cause a busy loop.
         let Some(first) = input.next().await else { return Ok(stream::empty().boxed()) };
         let vote = first.vote;
         let last = first.entries.last().map(|entry| entry.log_id).or(first.prev_log_id);
@@ -165,7 +165,7 @@ impl NetworkClient {
         Ok(answers.boxed())
     }
 
-    /// The next answer of a stream, which ends after an error.
+    /// Reads the next response. Also returns the stream, unless there was an error.
     async fn next_answer(
         &self,
         answers: Option<Streaming<Frame>>,
@@ -246,7 +246,8 @@ impl RaftNetworkV2<Types> for NetworkClient {
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
         let at_most = Duration::from_millis(limits::PEER_ANSWER_MS);
         let answer = self.client.transfer_leader(encode_transfer(&transfer), at_most).await;
-        // What it makes of it shows by who leads; nothing hangs on why it would not.
+        // The response has no content. Success shows as a change of leader, and the reason for a refusal doesn't
+        // matter.
         answer.map(|_| Ok(())).map_err(|error| unreachable(&error))
     }
 

@@ -1,9 +1,11 @@
-//! What this node knows of the others: how each stands, what its clock shows, and what it has acknowledged.
+//! Peer tracker: each member's last status, wall clock, round-trip time and acknowledgements.
 //!
-//! Once a second every node asks every member ([`Hello`]). What a member has acknowledged, by its votes, by its answers to
-//! appends, and by what it tells of its own log, is noted in this node's log at most a second late: should the member come
-//! back with an older disk, it is told so and does not vote. Of a leader's log only what it tells is known: it
-//! acknowledges nothing to anybody, and the one member that may vouch for it later need not be the one that it decided with.
+//! Every node polls every member once a second ([`Hello`]). It also records what each member has acknowledged: in
+//! votes, in responses to appends, and in reports of its own log. These *peer marks* are written to this node's log at
+//! most a second late. If the member restarts from an older disk, they make its rejoin check fail, so it doesn't vote.
+//!
+//! The reports matter because a leader acknowledges nothing to anyone. Without them, the one member that answers its
+//! rejoin check might know nothing of the entries that it committed with another.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -46,26 +48,26 @@ const PREFERENCE_TTL: Duration = Duration::from_secs(30);
 /// A member's round-trip time is the shortest of this many polls, which leaves out queueing and pauses.
 const ROUND_TRIP_SAMPLES: usize = 5;
 
-/// The others: the way to them, and what is known of them.
+/// The connections to the other members, and the state that this node shares with the code that talks to them.
 pub(crate) struct Peers {
     pub book: PeerConnections,
     pub tracker: PeerTracker,
     pub holds: Arc<Holds>,
-    /// This node's long jobs, about which members ask.
+    /// This node's long-running jobs, whose progress members can query.
     pub jobs: Arc<Jobs>,
     pub history: Arc<History>,
     pub gate: Gate,
     pub candidacy: Mutex<Candidacy>,
-    /// This node's own.
+    /// The digest of this node's token file.
     pub static_tokens: Mutex<Option<StaticTokens>>,
-    /// The log that a candidate needs for this node's vote, and until when.
+    /// The last log id that a candidate needs for this node's vote, and when that condition expires.
     preferred: Mutex<Option<(LogId, Instant)>>,
-    /// The same without a time limit, while this node may lack entries that it has acknowledged.
+    /// Like `preferred`, but without an expiry. Set while this node may lack entries that it has acknowledged.
     required: Mutex<Option<LogId>>,
     pub awaiting: Awaiting,
     /// The highest feature level that this node understands.
     pub understands: AtomicU32,
-    /// What was found to be damaged, and not dealt with yet.
+    /// A report of damage that has not been handled yet.
     damage: Mutex<Option<String>>,
     found: Notify,
 }
@@ -100,12 +102,13 @@ impl Peers {
         has_diverged
     }
 
-    /// Supports only candidates with this log for a while. Its last entries may be committed without their holder knowing.
+    /// For a limited time, votes only for candidates whose log reaches `last`. Those entries may be committed without
+    /// their holder knowing it.
     pub(crate) fn prefer_log(&self, last: Option<LogId>) {
         *self.preferred.lock() = last.map(|last| (last, Instant::now() + PREFERENCE_TTL));
     }
 
-    /// Supports only candidates with this log, until it is called again.
+    /// Votes only for candidates whose log reaches `last`, until this is called again.
     pub(crate) fn require_log(&self, last: Option<LogId>) {
         *self.required.lock() = last;
     }
@@ -121,14 +124,14 @@ impl Peers {
         last >= self.history.newest_known().max(preferred).max(self.required_log())
     }
 
-    /// What this node keeps is damaged: it must not go on with it.
+    /// Reports that this node's data is damaged, and must not be used any further.
     pub(crate) fn report(&self, damage: String) {
         tracing::error!(%damage, "this node's data is damaged");
         *self.damage.lock() = Some(damage);
         self.found.notify_one();
     }
 
-    /// Waits for a report.
+    /// Waits for a report of damage.
     pub(crate) async fn reported(&self) -> String {
         loop {
             if let Some(damage) = self.damage.lock().take() {
@@ -139,10 +142,10 @@ impl Peers {
     }
 }
 
-/// What a member has told last.
+/// A member's last status report.
 #[derive(Clone, Debug)]
 pub(crate) struct Heard {
-    /// When, on this node's clock.
+    /// When it was made, by this node's monotonic clock.
     pub at: Monotonic,
     pub disk_id: DiskId,
     pub hello: Arc<Hello>,
@@ -151,7 +154,7 @@ pub(crate) struct Heard {
 #[derive(Default)]
 struct Known {
     heard: BTreeMap<NodeId, Heard>,
-    /// Nodes that answer for members and are not their disks: what they say they are, and when.
+    /// Nodes that answer at a member's address with another disk id: when each did, and its state.
     strangers: BTreeMap<NodeId, (Monotonic, NodeState)>,
     /// How many status polls in a row each member has not answered at its address.
     missed_polls: BTreeMap<NodeId, u32>,
@@ -159,21 +162,21 @@ struct Known {
     round_trips: BTreeMap<NodeId, VecDeque<Duration>>,
     /// The wall clock in each member's last answer to a poll, when that answer arrived, and how long the poll took.
     polled: BTreeMap<NodeId, (Time, Monotonic, Duration)>,
-    /// What each has acknowledged, with which disk, and whether that is in the log.
+    /// The peer marks: each member's disk id, what it has acknowledged, and whether that has been written to the log.
     marks: BTreeMap<NodeId, (DiskId, Acknowledged, bool)>,
-    /// The newest membership that any node of the cluster has told of.
+    /// The newest membership that any node of the cluster has reported.
     newest: StoredMembership,
 }
 
-/// What is known of the others.
+/// What this node has observed of the other members.
 pub(crate) struct PeerTracker {
     clock: Arc<dyn Clock>,
     known: Mutex<Known>,
-    /// Asks the round to begin at once.
+    /// Notify this to start the next status poll immediately.
     pub wanted: Notify,
-    /// Bytes on this node's own disk, as of the last round.
+    /// The size of this node's store, as of the last poll.
     pub disk_bytes: AtomicU64,
-    /// Up to which position nothing is left on this node's own disk of keys that were destroyed.
+    /// The position up to which this node has erased destroyed keys from its disk.
     erased: AtomicU64,
 }
 
@@ -188,23 +191,23 @@ impl PeerTracker {
         }
     }
 
-    /// Up to which position nothing is left on this node's own disk of keys that were destroyed.
+    /// The position up to which this node has erased destroyed keys from its disk.
     pub(crate) fn erased(&self) -> Position {
         Position(self.erased.load(Ordering::Acquire))
     }
 
-    /// Nothing is left up to there.
+    /// Records that destroyed keys are erased up to `position`.
     pub(crate) fn is_erased_to(&self, position: Position) {
         self.erased.store(position.0, Ordering::Release);
     }
 
-    /// Notes what a member has told, and when.
+    /// Records a member's status report, made at `at`.
     pub(crate) fn note(&self, at: Monotonic, envelope: &Envelope, hello: Hello) {
         let heard = Heard { at, disk_id: envelope.from.disk_id, hello: Arc::new(hello) };
         self.known.lock().heard.insert(envelope.from.node_id, heard);
     }
 
-    /// A node of this cluster, by whichever disk, has told of this membership.
+    /// Records a membership that a node of this cluster has reported, whatever its disk id.
     pub(crate) fn told_of(&self, membership: &StoredMembership) {
         let mut known = self.known.lock();
         if membership.log_id() > known.newest.log_id() {
@@ -212,12 +215,12 @@ impl PeerTracker {
         }
     }
 
-    /// A node that answers for a member, with another disk, or none, has told what it is.
+    /// Records the state of a node that answered at a member's address with another disk id, or none.
     pub(crate) fn note_stranger(&self, node: NodeId, state: NodeState) {
         self.known.lock().strangers.insert(node, (self.clock.monotonic(), state));
     }
 
-    /// What answers for a member at its address instead of its disk, if something did lately.
+    /// The state of a node that recently answered at this member's address without the member's disk.
     pub(crate) fn stranger(&self, node: NodeId) -> Option<NodeState> {
         let known = self.known.lock();
         let (at, state) = *known.strangers.get(&node)?;
@@ -263,23 +266,23 @@ impl PeerTracker {
         self.known.lock().newest.clone()
     }
 
-    /// What it told last.
+    /// A member's last status report.
     pub(crate) fn heard(&self, node: NodeId) -> Option<Heard> {
         self.known.lock().heard.get(&node).cloned()
     }
 
-    /// Whether it has told anything within this time.
+    /// Whether a member has reported `within` this time.
     pub(crate) fn is_reachable(&self, node: NodeId, within: Duration) -> bool {
         self.age(node).is_some_and(|age| age <= within)
     }
 
-    /// How long ago it told anything.
+    /// The age of a member's last report.
     pub(crate) fn age(&self, node: NodeId) -> Option<Duration> {
         let at = self.known.lock().heard.get(&node)?.at;
         Some(self.clock.monotonic().saturating_sub(at))
     }
 
-    /// What its wall clock shows now, if it was heard of lately.
+    /// Estimates a member's current wall-clock time, if it has reported recently.
     pub(crate) fn wall(&self, node: NodeId) -> Option<Time> {
         let now = self.clock.monotonic();
         let known = self.known.lock();
@@ -301,14 +304,14 @@ impl PeerTracker {
         })
     }
 
-    /// Whether the newest membership that was told of has this node with this disk, and is newer than what is known here.
+    /// Whether a reported membership that is newer than `known` lists this node with this disk.
     pub(crate) fn is_told_of(&self, node: End, known: Option<LogId>) -> bool {
         let newest = &self.known.lock().newest;
         let told = newest.membership().get_node(&node.node_id).map(|member| member.disk_id);
         *newest.log_id() > known && told == Some(node.disk_id)
     }
 
-    /// Forgets what was heard of nodes that are no members.
+    /// Forgets the reports of nodes that are not members.
     pub(crate) fn keep(&self, is_member: impl Fn(NodeId) -> bool) {
         let mut known = self.known.lock();
         known.heard.retain(|node, _| is_member(*node));
@@ -318,7 +321,7 @@ impl PeerTracker {
         known.strangers.retain(|node, _| is_member(*node));
     }
 
-    /// A member has acknowledged this. With another disk than before, what that one acknowledged is of no account.
+    /// Records a member's acknowledgement. If its disk id has changed, the previous disk's mark is discarded.
     pub(crate) fn acknowledged(&self, member: End, vote: Option<Vote>, log: Option<LogId>) {
         let mut known = self.known.lock();
         // Votes are acknowledged only in responses, so the member is at its address.
@@ -334,17 +337,17 @@ impl PeerTracker {
         }
     }
 
-    /// A member has told what its log holds durably.
+    /// Records the durable end of a member's log, from its status report, as acknowledged.
     pub(crate) fn told(&self, member: End, hello: &Hello) {
         self.acknowledged(member, None, hello.last_log);
     }
 
-    /// What a member is remembered to have acknowledged.
+    /// A member's disk id, and the highest vote and log id that it has acknowledged.
     pub(crate) fn remembered(&self, node: NodeId) -> Option<(DiskId, Acknowledged)> {
         self.known.lock().marks.get(&node).map(|(disk_id, acknowledged, _)| (*disk_id, *acknowledged))
     }
 
-    /// Takes over what the log remembers. A mark that can't be read is of a newer release, and is left alone.
+    /// Loads the peer marks that recovery found in the log. An unreadable one is from a newer release, and is skipped.
     pub(crate) fn recovered<'a>(&self, marks: impl IntoIterator<Item = &'a PeerMark>) {
         let mut known = self.known.lock();
         for mark in marks {
@@ -354,17 +357,17 @@ impl PeerTracker {
         }
     }
 
-    /// What every member is remembered for is forgotten: it stood in a log that is gone.
+    /// Forgets everything about all members, because the log that held their marks was set aside.
     pub(crate) fn forget_all(&self) {
         *self.known.lock() = Known::default();
     }
 
-    /// Has the log note what is new since the last time; forgets who is no member.
+    /// Writes the changed peer marks to the log, and deletes those of nodes that are not members.
     pub(crate) fn write_marks(&self, wal: &Wal, is_member: impl Fn(NodeId) -> bool) {
         let mut known = self.known.lock();
         let failed = |written: Result<(), WalError>| match written {
             Ok(()) => {}
-            // A node that went on would seem to remember what it no longer notes.
+            // Stop the node. Otherwise rejoin checks would rely on marks that it can't save.
             Err(WalError::Disk(_)) => stop_if_failed(written),
             Err(error) => tracing::warn!(%error, "could not save a member's acknowledged position"),
         };
@@ -383,28 +386,28 @@ impl PeerTracker {
     }
 }
 
-/// Snapshots on their way to members: the log behind them is held back, so that a member that has installed one finds what
-/// follows it.
+/// Keeps the log from being purged during snapshot transfers, so that a member that has installed a snapshot can
+/// continue with the entries after it.
 #[derive(Default)]
 pub(crate) struct Holds {
-    /// How often each index is held, by entries of this count.
+    /// The number of holds on each index.
     held: Mutex<BTreeMap<u64, usize>>,
 }
 
-/// As long as it lives, the log above the snapshot is held back.
+/// A guard that keeps the entries after a snapshot from being purged.
 pub(crate) struct Hold {
     holds: Arc<Holds>,
     index: u64,
 }
 
 impl Holds {
-    /// Holds back the log above `index`.
+    /// Keeps the entries after `index` until the result is dropped.
     pub(crate) fn hold(self: &Arc<Self>, index: u64) -> Hold {
         *self.held.lock().entry(index).or_insert(0) += 1;
         Hold { holds: Arc::clone(self), index }
     }
 
-    /// The lowest index above which the log is held back.
+    /// The lowest index with a hold. Entries after it must not be purged.
     pub(crate) fn lowest(&self) -> Option<u64> {
         self.held.lock().keys().next().copied()
     }
@@ -422,5 +425,5 @@ impl Drop for Hold {
     }
 }
 
-/// A member counts as reachable for so long at least after it has told something: it tells once a second.
+/// The minimum time for which a member counts as reachable after a report: two poll intervals.
 pub(crate) const REACHABLE_MIN: Duration = Duration::from_millis(2 * limits::HELLO_MS);

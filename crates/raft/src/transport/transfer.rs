@@ -44,7 +44,7 @@ pub(super) struct Sender {
     peers: Arc<Peers>,
     vote: Vote,
     file: SnapshotFile,
-    /// The member may have a part of this file, so it is worth more than a newer one.
+    /// The member may already have part of this file, so resuming it is better than sending a newer one.
     is_resumable: bool,
 }
 
@@ -78,7 +78,8 @@ impl Sender {
         self.peers.book.refresh(&mut self.client);
         let to = self.client.to.node_id;
         let refused = |reason: &str| LinkError::Refused { address: format!("node {to}"), reason: reason.to_owned() };
-        // A snapshot replaces the member's log unseen, so their commit histories must have been compared lately.
+        // A snapshot replaces the member's log without comparing entries, so their commit histories must have been
+        // compared recently.
         let is_compared = self.peers.tracker.is_reachable(to, Duration::from_millis(limits::HELLO_FRESH_MS));
         if !is_compared || self.peers.history.has_diverged(self.client.to) {
             return Err(refused("it has not reported a matching commit history"));
@@ -90,7 +91,7 @@ impl Sender {
         let pieces = self.read(move |file| file.pieces_from(offset)).await?;
         tracing::info!(to, index = id.index, bytes = id.bytes, offset, "sending a snapshot");
         let header = Header { vote: self.vote, id };
-        // A piece is read while the one before is on its way, and no more than that.
+        // Read at most one piece ahead of the one being sent.
         let ((parts, queued), read) = (mpsc::channel(1), Arc::new(OnceLock::new()));
         tokio::spawn(read_pieces(header, pieces, parts, Arc::clone(&read)));
         match (self.client.snapshot(ReceiverStream::new(queued)).await, read.get()) {

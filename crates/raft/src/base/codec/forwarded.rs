@@ -1,4 +1,5 @@
-//! Promises, and what a node asks of the leader: commands, barriers, ticks, changes of the membership.
+//! Encoding of join reservations (promises), and of the requests that a node forwards to the leader: commands, read
+//! barriers, ticks and membership changes.
 
 use std::time::Duration;
 
@@ -16,37 +17,39 @@ use super::{
     Founder, put_founders,
 };
 
-/// What a node has promised: which cluster it belongs to, durably, before it has a log.
+/// A join reservation: the durable record of which cluster a node belongs to, written before it has a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Promise {
     pub lineage_id: LineageId,
     pub cluster_id: ClusterId,
     pub node_id: NodeId,
-    /// Drawn for this promise: the cluster knows the node by it.
+    /// A random id, generated with this promise, by which the cluster identifies this copy of the node's data.
     pub disk_id: DiskId,
-    /// The disk that was put aside, where this promise is to heal it.
+    /// The id of the disk that this one replaces, while the node is being rebuilt. All zeros if only the members know
+    /// it.
     pub healing: Option<DiskId>,
-    /// That disk was still healing itself: the cluster may know it as a learner only, though the node is to vote.
+    /// The replaced disk was itself still being rebuilt. The cluster may list it as a learner, although the node should
+    /// end up as a voter.
     pub heals_anew: bool,
-    /// The members that the cluster is formed of, as named at init. Empty for a node that is added later.
+    /// The founding members, as given to `init`. Empty for a node that is added later.
     pub founders: Vec<Founder>,
-    /// The members as last known: whom to ask when the log can't tell.
+    /// The last known members, to contact if the log is lost or has no membership.
     pub known: Vec<Founder>,
 }
 
 impl Promise {
-    /// Whose log is begun under it.
+    /// The identity of a log that is created under this promise.
     pub(crate) fn identity(&self) -> Identity {
         let Promise { lineage_id, cluster_id, node_id, disk_id, .. } = *self;
         Identity { lineage_id, cluster_id, node_id, disk_id }
     }
 
-    /// The members as this promise last knew them; before any was known, those that the cluster is formed of.
+    /// The last known members, or the founders if none are known yet.
     pub(crate) fn named(&self) -> Vec<Founder> {
         if self.known.is_empty() { self.founders.clone() } else { self.known.clone() }
     }
 
-    /// As it lies in the file, behind a version.
+    /// Encodes the `promise` file: a version byte, the fields and a checksum.
     pub(crate) fn encode(&self) -> Bytes {
         let mut bytes = vec![super::super::FORMAT_VERSION];
         bytes.extend_from_slice(&self.lineage_id.0);
@@ -95,14 +98,14 @@ impl Promise {
     }
 }
 
-/// Asks a node to promise itself, or gives it back what it promised.
+/// Asks a node to grant a join reservation, or cancels one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum AskPromise {
     Grant {
         lineage_id: LineageId,
         cluster_id: ClusterId,
         founders: Vec<Founder>,
-        /// An operator has decided that whatever this node holds is put aside for it.
+        /// The node must set aside any data that it holds, because an operator is replacing its disk.
         replaces: bool,
     },
     Withdraw {
@@ -150,9 +153,9 @@ impl AskPromise {
 /// The answer to [`AskPromise`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PromiseAnswer {
-    /// Promised, now or before, under this disk id.
+    /// The node is reserved under this disk id. `is_new` is false if it already was.
     Granted { disk_id: DiskId, is_new: bool },
-    /// Not promised, and why.
+    /// The node refused, for this reason.
     Refused { reason: String },
 }
 
@@ -191,7 +194,7 @@ fn put_span(bytes: &mut Vec<u8>, span: Duration) {
     bytes.put_u32_le(u32::try_from(span.as_millis()).unwrap_or(u32::MAX));
 }
 
-/// Commands to propose, each in its own encoding without a version byte, and how long their caller still waits.
+/// Encodes forwarded commands, each without its version byte, and the time `left` until their caller's deadline.
 pub(crate) fn encode_propose(left: Duration, commands: &[Bytes]) -> Bytes {
     let mut bytes = Vec::with_capacity(16 + commands.iter().map(|command| command.len() + 4).sum::<usize>());
     put_span(&mut bytes, left);
@@ -215,14 +218,14 @@ pub(crate) fn decode_propose(bytes: &Bytes) -> Result<(Duration, Vec<Bytes>), Lo
     Ok((left, commands))
 }
 
-/// What is asked of the leader besides commands.
+/// A request to the leader, other than a proposal of commands.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Asked {
-    /// What a read elsewhere must wait for.
+    /// A read barrier (ReadIndex): asks for the index that a follower must apply before it reads.
     Barrier,
-    /// An entry that brings applied time to this.
+    /// Asks for a log entry that advances applied time to `to`.
     Tick { to: Time },
-    /// A change of the membership, and who wants it.
+    /// A membership change, and who requested it.
     Change { change: Change, actor: String },
     /// A pause of claims, before a final backup. Requires feature level 5.
     PauseClaims,
@@ -233,17 +236,17 @@ pub(crate) enum Asked {
 /// A change of the membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// A new node, as learner.
+    /// Adds a node as a learner.
     Add { node_id: NodeId, addresses: Addresses },
-    /// A learner votes from now on.
+    /// Promotes a learner to a voter.
     Promote { node_id: NodeId },
-    /// A node leaves for good.
+    /// Removes a node permanently.
     Remove { node_id: NodeId, force: bool },
-    /// A node goes on with another disk, perhaps elsewhere.
+    /// Replaces a node's disk, and optionally its addresses.
     Replace { node_id: NodeId, addresses: Option<Addresses>, force: bool },
-    /// Another node leads.
+    /// Transfers leadership to this node.
     Transfer { node_id: NodeId },
-    /// A node whose directory was put aside goes on with a new disk.
+    /// Replaces the disk of a node that has set its damaged data aside. The node requests this itself.
     Heal { node_id: NodeId, old: DiskId, new: DiskId, addresses: Addresses },
 }
 
@@ -353,18 +356,19 @@ impl Change {
     }
 }
 
-/// What came of something that was asked of the leader.
+/// The leader's response to a forwarded request.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Told<T> {
-    /// This.
+    /// The request succeeded.
     Done(T),
     /// The leader refuses.
     Refused(Refusal),
-    /// The node does not lead, and has done nothing. Who does, if it knows.
+    /// The receiver is not the leader and did nothing. Holds the leader's id, if it knows it.
     NotLeader(Option<NodeId>),
 }
 
-/// Two numbers: how far the asking node must have applied, and what it asked for (the leader's now, the applied time).
+/// The index that the requester must apply before it continues, and a time: the leader's current time for a barrier,
+/// otherwise its applied time.
 pub(crate) type Reached = (u64, Time);
 
 impl Told<Reached> {
@@ -384,7 +388,7 @@ impl Told<Reached> {
 }
 
 impl Told<(u64, wire::Answers)> {
-    /// How far the leader has applied, and the commands' answers.
+    /// Encodes the leader's applied index and the commands' results.
     pub(crate) fn encode(&self) -> Bytes {
         self.encode_with(|bytes, (index, answers)| {
             put_u64(bytes, *index);

@@ -1,5 +1,5 @@
-//! What nodes say to each other, as bytes. Every message travels behind an [`Envelope`], which is judged first; its own
-//! bytes need no version, because the envelope's names the version of both.
+//! Wire format of the messages between nodes. Every message follows an [`Envelope`], which the receiver checks first. A
+//! body has no version byte, because the envelope's version covers both.
 
 use bytes::{BufMut, Bytes};
 use openraft::raft::{
@@ -15,24 +15,25 @@ use crate::base::types::{LogId, Membership, StoredMembership, Types, Vote, log_i
 
 /// The version of the messages that this release sends.
 pub(crate) const PEER_VERSION: u8 = 1;
-/// The oldest version that it understands.
+/// The oldest version that this release accepts.
 pub(crate) const PEER_VERSION_MIN: u8 = 1;
 
-/// Appends to this node from the leader, votes, and transfers: the core's own.
+/// openraft's AppendEntries request. The aliases that follow name its other messages.
 pub(crate) type Append = AppendEntriesRequest<Types>;
 pub(crate) type AppendAnswer = AppendResult<Types>;
 pub(crate) type AskVote = VoteRequest<Types>;
 pub(crate) type VoteAnswer = VoteResponse<Types>;
 pub(crate) type Transfer = TransferLeaderRequest<Types>;
 
-/// One end of a message: a node and its disk. All zeros where it isn't known, or there is none yet.
+/// The sender or receiver of a message: a node id and its disk id. An unknown or missing id is all zeros.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct End {
     pub node_id: NodeId,
     pub disk_id: DiskId,
 }
 
-/// Who speaks to whom, and in which cluster. A cluster id of zeros: the sender is in none.
+/// The header of every peer message: the cluster, the sender and the receiver. The cluster id is all zeros if the
+/// sender belongs to no cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Envelope {
     pub version: u8,
@@ -52,7 +53,7 @@ impl Envelope {
         bytes.into()
     }
 
-    /// The envelope of these bytes. What a newer version appends is not read.
+    /// Decodes an envelope, ignoring any fields that a newer version appends.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, LogCodecError> {
         let mut reader = Reader::bare("an envelope", bytes);
         let version = reader.u8()?;
@@ -81,11 +82,11 @@ pub(crate) fn encode_append(append: &Append) -> Bytes {
     put_vote(&mut bytes, &append.vote);
     put_opt_log_id(&mut bytes, append.prev_log_id.as_ref());
     put_opt_log_id(&mut bytes, append.leader_commit.as_ref());
-    bytes.put_u32_le(u32::try_from(append.entries.len()).expect("a batch is bounded far below 4 G"));
+    bytes.put_u32_le(u32::try_from(append.entries.len()).expect("a batch has far fewer than 2^32 entries"));
     for entry in &append.entries {
         put_u64(&mut bytes, entry.log_id.index);
         put_u64(&mut bytes, entry.log_id.leader_id.term);
-        // Its length stands before it, and is known behind it.
+        // Reserve the length prefix, and fill it in once the entry is encoded.
         let begin = bytes.len();
         bytes.put_u32_le(0);
         put_entry(&mut bytes, entry);
@@ -188,10 +189,10 @@ pub(crate) fn decode_transfer(bytes: &[u8]) -> Result<Transfer, LogCodecError> {
     Ok(transfer)
 }
 
-/// What a stream of a snapshot consists of: a head, then pieces in order.
+/// A message in a snapshot stream: one head, and then the file's pieces in order.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum SnapshotPart {
-    /// Whose vote it is sent under, and how long the file is. What it is a snapshot of stands in the file.
+    /// The sending leader's vote, and the file's length. The snapshot's metadata is in the file itself.
     Head { vote: Vote, bytes: u64 },
     /// The bytes from `offset` on.
     Piece { offset: u64, piece: Bytes },
@@ -228,7 +229,7 @@ impl SnapshotPart {
     }
 }
 
-/// A vote alone: the answer to a snapshot.
+/// Encodes a vote without a version byte, as the response to a snapshot.
 pub(crate) fn encode_bare_vote(vote: &Vote) -> Bytes {
     let mut bytes = Vec::with_capacity(17);
     put_vote(&mut bytes, vote);
@@ -242,21 +243,21 @@ pub(crate) fn decode_bare_vote(bytes: &[u8]) -> Result<Vote, LogCodecError> {
     Ok(vote)
 }
 
-/// In what state a node is for the others.
+/// A node's lifecycle state, as it reports it to its peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum NodeState {
-    /// In no cluster, and free to promise itself to one.
+    /// In no cluster, and free to join one.
     #[default]
     Unformed,
-    /// In no cluster, and promised to one.
+    /// Reserved for a cluster, but without a log yet.
     Promised,
-    /// It has a log, and waits until a quorum has vouched for it.
+    /// Has restarted with a log, and is waiting to pass the rejoin check.
     Rejoining,
-    /// It takes part.
+    /// Participating in Raft.
     Active,
-    /// Its directory isn't the one that the others know: an operator has to say what becomes of it.
+    /// Its disk id isn't the one in the cluster's membership, so an operator must run `semel cluster replace`.
     WaitingForReplace,
-    /// Its directory was put aside, and it waits to be healed.
+    /// Has set its damaged data aside, and is waiting to be rebuilt from the leader.
     Damaged,
 }
 
@@ -279,7 +280,7 @@ impl NodeState {
     }
 }
 
-/// What a node remembers that another has acknowledged.
+/// The highest vote and log id that a node has acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Acknowledged {
     pub vote: Option<Vote>,
@@ -287,7 +288,7 @@ pub(crate) struct Acknowledged {
 }
 
 impl Acknowledged {
-    /// Takes over what is more of the two, each for itself. Answers whether anything was.
+    /// Raises the vote and the log id independently to the given values. Returns whether either rose.
     pub(crate) fn raise(&mut self, vote: Option<Vote>, log: Option<LogId>) -> bool {
         let more = vote > self.vote || log > self.log;
         if vote > self.vote {
@@ -321,52 +322,53 @@ impl Acknowledged {
     }
 }
 
-/// How a node stands, as it tells every other once a second. Question and answer have the same shape.
+/// A node's status, which it exchanges with every member once a second. The request and the response have the same
+/// fields.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Hello {
     pub state: NodeState,
     pub lineage_id: LineageId,
-    /// What its wall clock shows.
+    /// The sender's wall clock.
     pub wall: Time,
     pub vote: Option<Vote>,
-    /// The last entry that its log holds durably.
+    /// The last durable entry in the sender's log.
     pub last_log: Option<LogId>,
     pub applied: Option<LogId>,
     pub disk_bytes: u64,
     pub records: u64,
-    /// The newest versions it understands: of log entries and of these messages.
+    /// The newest versions of log entries and of peer messages that the sender supports.
     pub entry_version: u8,
     pub peer_version: u8,
-    /// The highest feature level that it understands.
+    /// The highest feature level that the sender supports.
     pub feature_level: u32,
-    /// Its own addresses.
+    /// The sender's own addresses.
     pub peer_addr: String,
     pub client_addr: String,
-    /// Its operators' port.
+    /// The address of the sender's admin port.
     pub admin_addr: String,
-    /// The cluster's time, of a node that leads; 0 of others.
+    /// Cluster time if the sender is the leader, otherwise 0.
     pub cluster_time: Time,
-    /// Bytes that its disk has free, 0 where it doesn't tell; and whether that is too little to take anything on.
+    /// The sender's free disk space (0 if not reported), and whether that is too little to accept writes.
     pub disk_free_bytes: u64,
     pub disk_is_full: bool,
-    /// The key-encryption keys that it has, how far it has applied, and up to where nothing is left on its disk of keys that
-    /// were destroyed.
+    /// The sender's key-encryption keys, its applied position, and the position up to which it has erased destroyed
+    /// keys from its disk.
     pub keys: Vec<OuterKey>,
     pub position: Position,
     pub erased: Position,
-    /// The disk that it had before its directory was put aside.
+    /// The disk id that the sender is replacing, while it is being rebuilt.
     pub healing: Option<DiskId>,
-    /// Who leads, as it knows.
+    /// The leader, as far as the sender knows.
     pub leader: Option<NodeId>,
-    /// What it remembers of the node that it speaks to, and with which disk.
+    /// What the sender has recorded that the receiver acknowledged, and under which disk id. The rejoin check uses it.
     pub remembered: Option<(DiskId, Acknowledged)>,
-    /// The membership as it knows it, to a node that may know none.
+    /// The sender's latest membership. The receiver may have an older one, or none.
     pub membership: StoredMembership,
-    /// The members that the cluster to which it is promised is to be formed of.
+    /// The founding members in the sender's join reservation.
     pub founders: Vec<Founder>,
-    /// Whether it has applied the cluster's first command.
+    /// Whether the sender has applied the cluster's first command.
     pub is_formed: bool,
-    /// Entries that it knows to be committed, by ascending index.
+    /// The sender's commit history: entries known to be committed, by ascending index.
     pub history: Vec<CommitPoint>,
     /// An upper bound of the positions, and so of the fences, in its committed log.
     pub position_bound: Position,
@@ -396,7 +398,7 @@ pub(crate) struct Extension {
     pub accounted: Option<Position>,
 }
 
-/// Most commit points that a node keeps and reports.
+/// The maximum number of commit points that a node keeps and reports.
 pub(crate) const COMMIT_POINTS_MAX: usize = 320;
 
 /// A log entry that is known to be committed.
@@ -413,7 +415,7 @@ impl From<LogId> for CommitPoint {
     }
 }
 
-/// A node of those that a cluster is formed of.
+/// A node's id and addresses, as listed at bootstrap, when its disk id is not known yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Founder {
     pub node_id: NodeId,
@@ -457,7 +459,7 @@ impl Hello {
         put_opt_log_id(&mut bytes, self.membership.log_id().as_ref());
         put_membership(&mut bytes, self.membership.membership());
         put_founders(&mut bytes, &self.founders);
-        // Left out by nodes that tell none.
+        // Each group of trailing fields is omitted if it and all later groups are empty.
         let tells_history = self.is_formed
             || self.extension.is_some()
             || !self.history.is_empty()
@@ -507,7 +509,7 @@ impl Hello {
         bytes.into()
     }
 
-    /// The message of these bytes. What a newer version appends is not read.
+    /// Decodes a status message, ignoring any fields that a newer version appends.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, LogCodecError> {
         let mut reader = Reader::bare("a hello", bytes);
         let tag = reader.u8()?;

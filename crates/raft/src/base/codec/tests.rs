@@ -50,7 +50,7 @@ fn unhex(digits: &str) -> Bytes {
 }
 
 #[test]
-fn what_is_written_is_the_committed_golden_bytes() {
+fn encodings_match_the_golden_bytes() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(GOLDEN);
     let written: String = samples().iter().map(|(name, bytes)| format!("{name}: {}\n", hex(bytes))).collect();
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
@@ -112,7 +112,7 @@ fn an_unknown_version_or_kind_is_an_error() {
 }
 
 #[test]
-fn bytes_that_are_cut_or_left_over_are_an_error() {
+fn truncated_input_and_trailing_bytes_are_errors() {
     for (name, bytes) in samples() {
         for cut in 0..bytes.len() {
             let bytes = bytes.slice(..cut);

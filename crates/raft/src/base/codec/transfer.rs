@@ -1,4 +1,4 @@
-//! The messages of a resumable snapshot transfer.
+//! Wire format of a resumable snapshot transfer.
 
 use bytes::{Buf, Bytes};
 use semel_storage::{
@@ -9,7 +9,7 @@ use semel_storage::{
 use super::message::SnapshotPart;
 use crate::base::types::Vote;
 
-/// Follows the kinds of [`SnapshotPart`].
+/// The tag of [`Header`]. Tags 1 and 2 belong to [`SnapshotPart`].
 const RESUMABLE: u8 = 3;
 const OFFER_BYTES: usize = 20;
 

@@ -52,15 +52,15 @@ fn judge(said: impl IntoIterator<Item = (NodeId, PeerReport)>) -> Verdict {
 }
 
 #[test]
-fn a_quorum_that_remembers_nothing_more_vouches() {
+fn the_check_passes_if_a_quorum_has_recorded_nothing_newer() {
     assert_eq!(judge([]), Verdict::Wait, "one of three is no quorum");
     assert_eq!(judge([(2, said(2, None))]), Verdict::Passed);
     assert_eq!(judge([(3, said(3, known(4, 90)))]), Verdict::Passed);
-    assert_eq!(judge([(3, said(3, known(3, 900)))]), Verdict::Passed, "an entry of an earlier term is not more");
+    assert_eq!(judge([(3, said(3, known(3, 900)))]), Verdict::Passed, "an entry of an earlier term is not newer");
 }
 
 #[test]
-fn whoever_remembers_more_is_believed_also_against_a_quorum() {
+fn one_member_with_a_newer_record_fails_the_check_despite_a_quorum() {
     assert_eq!(judge([(2, said(2, known(4, 91)))]), Verdict::Regressed(2));
     assert_eq!(judge([(2, said(2, None)), (3, said(3, known(5, 90)))]), Verdict::Regressed(3));
     let voted = Acknowledged { vote: Some(vote(5)), log: None };
@@ -68,7 +68,7 @@ fn whoever_remembers_more_is_believed_also_against_a_quorum() {
 }
 
 #[test]
-fn strangers_and_nodes_without_a_log_vouch_for_nobody() {
+fn non_members_and_nodes_without_a_log_do_not_count() {
     assert_eq!(judge([(2, said(9, None))]), Verdict::Wait, "another disk");
     assert_eq!(judge([(4, said(4, None))]), Verdict::Wait, "no member");
     let mut elsewhere = said(2, None);
@@ -81,25 +81,29 @@ fn strangers_and_nodes_without_a_log_vouch_for_nobody() {
     }
     let mut restarted = said(2, None);
     restarted.hello.state = NodeState::Rejoining;
-    assert_eq!(judge([(2, restarted)]), Verdict::Passed, "two that have just restarted vouch for each other");
+    assert_eq!(judge([(2, restarted)]), Verdict::Passed, "two restarted nodes confirm each other");
 }
 
 #[test]
-fn what_is_remembered_of_another_disk_says_nothing_of_this_one() {
+fn a_record_of_another_disk_is_ignored() {
     let mut other = said(2, known(9, 900));
     other.hello.remembered = Some((DiskId([5; 16]), known(9, 900).unwrap()));
     assert_eq!(judge([(2, other)]), Verdict::Passed);
 }
 
 #[test]
-fn a_newer_membership_tells_what_became_of_this_node() {
+fn a_newer_membership_shows_that_the_node_was_replaced_or_removed() {
     let mut replaced = said(2, None);
     replaced.hello.membership = membership(6, 77);
     assert_eq!(judge([(2, replaced.clone()), (3, said(3, None))]), Verdict::Replaced);
     let remembers = said(3, known(5, 900));
-    assert_eq!(judge([(2, replaced.clone()), (3, remembers)]), Verdict::Replaced, "whatever it has lost");
+    assert_eq!(
+        judge([(2, replaced.clone()), (3, remembers)]),
+        Verdict::Replaced,
+        "a replacement takes precedence over lost entries"
+    );
     replaced.hello.membership = membership(4, 77);
-    assert_eq!(judge([(2, replaced)]), Verdict::Passed, "an older one is no news");
+    assert_eq!(judge([(2, replaced)]), Verdict::Passed, "an older membership is ignored");
     let member = |disk| Member { peer_addr: "p".into(), client_addr: "c".into(), disk_id: DiskId([disk; 16]) };
     let others = Membership::new(vec![BTreeSet::from([2, 3])], BTreeMap::from([(2, member(2)), (3, member(3))]));
     let mut removed = said(2, None);
@@ -107,9 +111,9 @@ fn a_newer_membership_tells_what_became_of_this_node() {
     assert_eq!(judge([(2, removed), (3, said(3, None))]), Verdict::Removed);
 }
 
-/// A new disk learns the log from its beginning, and meets there the one that was here before it.
+/// A new disk replays the log from the start, so for a while its membership lists the previous disk.
 #[test]
-fn what_is_not_known_yet_was_not_replaced() {
+fn a_disk_that_is_still_catching_up_is_not_taken_for_a_replaced_one() {
     let learning = Rejoining { membership: membership(5, 77), ..rejoining() };
     let judge = |said: Vec<(NodeId, PeerReport)>| learning.judge(&said.into_iter().collect());
     let behind = |node: u8| {
@@ -122,14 +126,14 @@ fn what_is_not_known_yet_was_not_replaced() {
         said.hello.membership = membership(9, 1);
         said
     };
-    assert_eq!(judge(vec![]), Verdict::Wait, "nobody has said anything");
+    assert_eq!(judge(vec![]), Verdict::Wait, "no member has answered");
     assert_eq!(judge(vec![(2, behind(2))]), Verdict::Wait, "the other may know more");
     assert_eq!(judge(vec![(2, behind(2)), (3, knows(3))]), Verdict::Passed);
 }
 
-/// An empty log tells of no members: the promise does, and who has promised itself too vouches as well.
+/// An empty log has no membership, so the promise's members are asked. Those that are only reserved count too.
 #[test]
-fn a_node_with_an_empty_log_is_vouched_for_by_those_whom_its_promise_names() {
+fn a_node_with_an_empty_log_asks_the_members_in_its_promise() {
     let empty = Rejoining { own: Acknowledged::default(), membership: StoredMembership::default(), ..rejoining() };
     assert!(empty.has_others());
     let alone = Rejoining { named: named()[..1].to_vec(), ..empty.clone() };
@@ -143,19 +147,19 @@ fn a_node_with_an_empty_log_is_vouched_for_by_those_whom_its_promise_names() {
     };
     assert_eq!(judge(vec![]), Verdict::Wait);
     assert_eq!(judge(vec![(2, promised(None))]), Verdict::Passed);
-    assert_eq!(judge(vec![(4, promised(None))]), Verdict::Wait, "nobody has named it");
+    assert_eq!(judge(vec![(4, promised(None))]), Verdict::Wait, "node 4 is not in the promise");
     assert_eq!(judge(vec![(2, promised(known(1, 1)))]), Verdict::Regressed(2));
     let mut elsewhere = promised(None);
     elsewhere.cluster_id = ClusterId([9; 16]);
     assert_eq!(judge(vec![(2, elsewhere)]), Verdict::Wait);
-    // As soon as somebody tells of a membership, that one counts.
+    // Once any node reports a membership, that is used instead.
     assert_eq!(judge(vec![(2, said(2, known(4, 90)))]), Verdict::Regressed(2));
     assert_eq!(judge(vec![(2, said(2, None))]), Verdict::Passed);
 }
 
-/// Only of a log that holds what a restore has laid out and no more.
+/// This applies only if the log holds just what the restore wrote.
 #[test]
-fn who_has_only_promised_itself_vouches_for_a_restore_that_broke_off() {
+fn reserved_nodes_count_after_an_interrupted_restore() {
     let with_log = |term, index| Rejoining {
         own: Acknowledged { vote: Some(vote(1)), log: Some(id(term, index)) },
         membership: membership(1, 1),

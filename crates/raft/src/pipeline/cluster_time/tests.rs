@@ -36,7 +36,7 @@ fn a_new_leader_compares_before_its_first_grant_and_goes_on_from_applied_time() 
 }
 
 #[test]
-fn the_time_that_nobody_led_is_made_up_for_at_once() {
+fn a_new_leader_jumps_over_the_time_without_a_leader() {
     let mut time = ClusterTime::new(DAY, ms(0));
     assert_eq!(time.compare_confirmed(ms(0), DAY, DAY.plus_ms(700)), Comparison::Jumped { by_ms: 700 });
     assert_eq!(time.now(ms(0)), DAY.plus_ms(700));
@@ -57,14 +57,14 @@ fn a_quorum_an_hour_behind_is_waited_for_at_half_rate_until_it_is_met() {
     let mut time = leader(DAY, Time(DAY.0 - HOUR_MS));
     assert_eq!(time.now(ms(2 * HOUR_MS - 2)), DAY.plus_ms(HOUR_MS - 1));
     assert_eq!(time.now(ms(2 * HOUR_MS)), DAY.plus_ms(HOUR_MS));
-    // They have met, and time runs evenly again.
+    // Cluster time has met the quorum's, and runs at the normal rate again.
     assert_eq!(time.now(ms(2 * HOUR_MS + 1000)), DAY.plus_ms(HOUR_MS + 1000));
     let met = DAY.plus_ms(HOUR_MS);
     assert_eq!(time.compare_confirmed(ms(2 * HOUR_MS), met, met), Comparison::Runs);
 }
 
 #[test]
-fn half_five_seconds_behind_is_caught_up_at_five_per_cent() {
+fn a_small_lag_is_caught_up_at_five_per_cent() {
     let mut time = leader(DAY, DAY);
     assert_eq!(time.compare_confirmed(ms(0), DAY.plus_ms(500), DAY.plus_ms(500)), Comparison::Runs);
     assert_eq!(time.now(SECOND), DAY.plus_ms(1050));
@@ -73,7 +73,7 @@ fn half_five_seconds_behind_is_caught_up_at_five_per_cent() {
 }
 
 #[test]
-fn a_second_behind_is_the_most_that_is_caught_up_without_a_jump() {
+fn five_seconds_is_the_largest_lag_that_is_caught_up_without_a_jump() {
     let mut time = leader(DAY, DAY);
     assert_eq!(time.compare_confirmed(ms(0), DAY, DAY.plus_ms(5000)), Comparison::Runs);
     assert_eq!(time.compare_confirmed(ms(0), DAY, DAY.plus_ms(5001)), Comparison::Jumped { by_ms: 5001 });
@@ -88,7 +88,7 @@ fn a_machine_that_slept_compares_before_it_grants() {
 }
 
 #[test]
-fn a_leader_whose_own_clock_is_an_hour_ahead_is_not_asked_at_every_grant() {
+fn a_constant_clock_error_does_not_force_a_comparison_at_every_grant() {
     let mut time = leader(DAY, DAY);
     time.compare_confirmed(ms(0), DAY.plus_ms(HOUR_MS), DAY);
     assert_eq!(time.now(ms(500)), DAY.plus_ms(500));
@@ -97,7 +97,7 @@ fn a_leader_whose_own_clock_is_an_hour_ahead_is_not_asked_at_every_grant() {
 }
 
 #[test]
-fn one_strobing_clock_of_three_moves_nothing() {
+fn one_jumping_clock_of_three_does_not_affect_cluster_time() {
     let mut time = leader(DAY, DAY);
     for second in 1..=600 {
         let honest = DAY.plus_ms(second * 1000);
@@ -118,7 +118,7 @@ fn applied_time_is_a_floor() {
 }
 
 #[test]
-fn a_quorum_is_counted_in_every_set_of_voters_and_silence_has_reached_nothing() {
+fn quorum_time_needs_a_majority_of_readings_in_every_voter_set() {
     let at = |ms| Some(Time(ms));
     assert_eq!(quorum_time(&[vec![at(7)]]), Time(7));
     assert_eq!(quorum_time(&[vec![at(9), at(5), at(7)]]), Time(7));

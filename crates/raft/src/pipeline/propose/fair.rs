@@ -7,8 +7,9 @@
 //!   always room for another tenant.
 //! - Q3. While another tenant waits, a tenant has at most half of the window, plus one turn.
 //! - Q4. An entry takes at least one command, however large.
-//! - Q5. The leader answers a forwarded message as a whole, so only light tenants share one, and the leader never queues
-//!   its commands behind a tenant's backlog.
+//! - Q5. The leader answers a forwarded message only when all its commands are done. So only *light* tenants, which
+//!   have little queued, share a message, and the leader never queues a shared message's commands behind a tenant's
+//!   backlog.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -37,7 +38,7 @@ impl Size {
         Self { commands: self.commands - other.commands, bytes: self.bytes - other.bytes }
     }
 
-    /// Whether `more` can be added without exceeding `max`. Anything can be added to nothing.
+    /// Whether `more` can be added without exceeding `max`. An empty batch or queue accepts anything (Q4).
     fn has_room(self, more: Self, max: Self) -> bool {
         let sum = self.plus(more);
         self.commands == 0 || (sum.commands <= max.commands && sum.bytes <= max.bytes)
@@ -52,11 +53,11 @@ pub(super) struct Bounds {
     pub batch: Size,
     /// The round robin's quantum.
     pub turn_bytes: usize,
-    /// This many queued bytes are worth a batch, whatever is in flight.
+    /// With this many bytes queued, a batch is sent however much is in flight.
     pub enough_bytes: usize,
     /// A tenant with at most this many bytes queued and in flight is light (Q5).
     pub light_bytes: usize,
-    /// Unanswered messages that carry one tenant's commands.
+    /// The maximum number of unanswered messages that carry one tenant's commands.
     pub tenant_messages: usize,
 }
 
@@ -102,7 +103,8 @@ struct TenantQueue<T> {
     messages: usize,
     /// Bytes left in its turn.
     credit: usize,
-    /// Its last turn left commands behind, which may have to wait for the rest of their call.
+    /// Its last turn left commands queued. They may be the rest of a call, and so have to wait for its earlier message
+    /// (P3).
     is_split: bool,
 }
 
@@ -216,8 +218,9 @@ impl<T> FairQueue<T> {
         }
     }
 
-    /// An oversized entry takes several slots, even more than are free, because the next one waits for all its bytes.
-    /// Messages travel side by side, so an oversized one leaves the other slots free.
+    /// The window slots that a batch takes. An oversized log entry takes several, even more than are free, because the
+    /// next entry must wait for all its bytes. Messages travel concurrently, so an oversized one takes no more than a
+    /// full one.
     fn slots_of(&self, usage: &Usage) -> usize {
         let (bytes, batch) = (usage.total.bytes.max(1), self.bounds.batch.bytes);
         match usage.route {
@@ -229,7 +232,7 @@ impl<T> FairQueue<T> {
     fn fill_entry(&mut self, usage: &mut Usage, accept: &mut impl FnMut(T) -> bool) {
         let contended = self.waiting.len() > 1;
         while !self.waiting.is_empty() {
-            // If every tenant has its half, the first one still starts an entry (Q4).
+            // Even if every tenant already has half the window, the first one still starts an entry (Q4).
             let is_due = !contended || self.skip_to(|queue, bounds| !queue.has_half_the_window(bounds));
             if (!is_due && usage.total.commands > 0) || !self.serve(contended, usage, accept) {
                 return;

@@ -1,4 +1,4 @@
-//! What the two ends of the queue promise each other.
+//! Tests of the contract between the callers' and the proposer's ends of the queue.
 
 use futures_util::FutureExt;
 use semel_core::id::Tenant;
@@ -25,19 +25,19 @@ fn push(queue: &Queue, tenant: &str) -> Ticket {
     queue.push_one(command(tenant, 1)).unwrap()
 }
 
-/// All that waits, in flight until it is dropped.
+/// Takes the next batch, which stays in flight until it is dropped.
 fn take(receiver: &Receiver) -> (Vec<Queued>, InFlight) {
     let batch = receiver.take(Route::Log);
     (batch.commands, batch.in_flight)
 }
 
-/// What a ticket is refused with at once.
+/// The ticket's error code, if it has already been refused.
 fn refused(ticket: Ticket) -> Option<Code> {
     tokio::task::unconstrained(ticket.answer(LONG)).now_or_never()?.err().map(|refusal| refusal.code)
 }
 
 #[tokio::test]
-async fn a_flood_takes_no_room_from_another_tenant_while_the_proposer_does_not_run() {
+async fn a_flood_leaves_queue_capacity_for_another_tenant_while_the_proposer_is_idle() {
     let (queue, _receiver) = queue(8);
     let alone: Vec<_> = (0..100).map(|_| refused(push(&queue, "loud"))).collect();
     assert_eq!((&alone[..4], &alone[4..]), (&[None; 4][..], &[Some(Code::RateLimited); 96][..]));
@@ -47,7 +47,7 @@ async fn a_flood_takes_no_room_from_another_tenant_while_the_proposer_does_not_r
 }
 
 #[test]
-fn nothing_is_queued_beside_a_command_that_no_entry_can_hold() {
+fn one_oversized_command_rejects_its_whole_call() {
     let (queue, receiver) = queue(8);
     let refusal = queue.push(vec![command("acme", 1), command("acme", limits::COMMAND_BYTES_MAX)]).err().unwrap();
     assert!(refusal.code == Code::RequestTooLarge && receiver.is_empty());
@@ -72,7 +72,7 @@ async fn the_proposer_is_woken_for_the_first_command_and_for_a_batch_that_is_wor
 }
 
 #[tokio::test]
-async fn what_waits_at_a_stop_is_still_taken_and_nobody_waits_for_a_proposer_that_is_gone() {
+async fn closing_keeps_queued_commands_and_dropping_the_receiver_fails_them() {
     let (queue, receiver) = queue(8);
     let ticket = push(&queue, "acme");
     receiver.close();
@@ -84,7 +84,7 @@ async fn what_waits_at_a_stop_is_still_taken_and_nobody_waits_for_a_proposer_tha
 }
 
 #[tokio::test]
-async fn ticks_that_wait_are_bounded_and_the_next_entry_makes_room() {
+async fn queued_ticks_are_bounded_until_the_next_entry_takes_them() {
     let (queue, receiver) = queue(8);
     let refused = || queue.tick(LONG).now_or_never().map(|told| told.unwrap_err().code);
     assert!((0..limits::PROPOSE_TICKS_MAX).all(|_| refused().is_none()));
@@ -94,11 +94,11 @@ async fn ticks_that_wait_are_bounded_and_the_next_entry_makes_room() {
 }
 
 #[tokio::test]
-async fn what_a_caller_is_told_of_the_effect_is_true() {
+async fn errors_say_truthfully_whether_the_command_may_take_effect() {
     let (queue, receiver) = queue(8);
     let short = Duration::from_millis(1);
     assert_eq!(push(&queue, "acme").answer(short).await.unwrap_err().code, Code::Unavailable);
-    assert!(take(&receiver).0.is_empty(), "what was withdrawn is not proposed");
+    assert!(take(&receiver).0.is_empty(), "a withdrawn command is not proposed");
 
     let (ticket, (in_flight, _)) = (push(&queue, "acme"), take(&receiver));
     assert_eq!(in_flight.len(), 1);

@@ -22,7 +22,8 @@ const VERSION: u8 = 1;
 const SLOT_BYTES: usize = 32;
 const FILE_BYTES: usize = COMMIT_POINTS_MAX * SLOT_BYTES;
 
-/// Has one writer, the Raft core. A failed write is logged and stops nothing: the file only holds evidence.
+/// The open file, which only the Raft core writes. A failed write is logged but not fatal, because the file only serves
+/// to detect rollbacks.
 pub(super) struct HistoryFile {
     file: Arc<dyn File>,
     disk_id: DiskId,

@@ -65,7 +65,7 @@ fn state_machine(disk: Arc<dyn Disk>, dir: PathBuf, log: &LogStore) -> StateMach
     }
 }
 
-/// Real files below a directory that goes with the test.
+/// Builds stores on real files, in a temporary directory.
 struct OnFiles;
 
 impl StoreBuilder<Types, LogStore, StateMachine, tempfile::TempDir> for OnFiles {
@@ -78,7 +78,7 @@ impl StoreBuilder<Types, LogStore, StateMachine, tempfile::TempDir> for OnFiles 
     }
 }
 
-/// A disk that keeps nothing that was not synced.
+/// Builds stores on a simulated disk that loses unsynced writes.
 struct OnFaultDisk;
 
 impl StoreBuilder<Types, LogStore, StateMachine> for OnFaultDisk {
@@ -91,12 +91,12 @@ impl StoreBuilder<Types, LogStore, StateMachine> for OnFaultDisk {
 }
 
 #[test]
-fn the_official_suite_passes_on_files() {
+fn openrafts_storage_suite_passes_on_files() {
     Types::run(async { Suite::test_all(OnFiles).await }).unwrap();
 }
 
 #[test]
-fn the_official_suite_passes_on_a_disk_that_forgets() {
+fn openrafts_storage_suite_passes_on_a_simulated_disk() {
     Types::run(async { Suite::test_all(OnFaultDisk).await }).unwrap();
 }
 
@@ -113,7 +113,7 @@ fn entry(term: u64, index: u64, bytes: usize) -> LogEntry {
 }
 
 #[tokio::test]
-async fn what_was_acknowledged_survives_a_crash() {
+async fn acknowledged_votes_and_entries_survive_a_crash() {
     let disk = FaultDisk::new();
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let mut log = create(&shared, Path::new("/wal"));
@@ -129,14 +129,14 @@ async fn what_was_acknowledged_survives_a_crash() {
 }
 
 #[tokio::test]
-async fn a_log_that_was_truncated_knows_after_a_crash_how_far_it_had_come() {
+async fn the_highest_truncated_entry_is_remembered_after_a_crash() {
     let disk = FaultDisk::new();
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let mut log = create(&shared, Path::new("/wal"));
     log.blocking_append((0..10).map(|index| entry(1, index, 0))).await.unwrap();
     log.truncate_after(Some(log_id(1, 1, 6))).await.unwrap();
     log.truncate_after(Some(log_id(1, 1, 4))).await.unwrap();
-    // A vote is durable behind everything before it.
+    // Saving a vote also syncs everything before it.
     log.save_vote(&Vote { leader_id: LeaderId { term: 2, node_id: 2 }, committed: true }).await.unwrap();
     let crashed: Arc<dyn Disk> = Arc::new(disk.crashed(Crash::LoseUnsynced));
     let mut log = open(&crashed, Path::new("/wal"));
@@ -159,15 +159,15 @@ async fn truncated_entries_are_gone_also_after_a_crash() {
     assert_eq!(log.try_get_log_entries(4..).await.unwrap(), [entry(1, 4, 0), entry(2, 5, 10)]);
 }
 
-/// After a restart the tail is empty, and the whole log on the disk. What takes the place of its end is in the tail before
-/// the disk has heard of it: whoever reads across the border must not be handed what was replaced.
+/// After a restart the tail is empty. Entries that replace the end of the log then reach the tail before the disk, and
+/// a read that spans both must not return the replaced ones (L4).
 #[tokio::test]
-async fn what_was_replaced_is_not_read_while_the_disk_still_has_it() {
+async fn replaced_entries_are_not_read_from_disk() {
     let disk: Arc<dyn Disk> = Arc::new(FaultDisk::new());
     let mut log = create(&disk, Path::new("/wal"));
     log.blocking_append((0..10).map(|index| entry(1, index, 0))).await.unwrap();
     log.wal.close();
-    // Its writer never gets a turn.
+    // The log's writer never runs.
     let (parts, recovered) =
         Wal::open_parts(disk, Path::new("/wal"), IDENTITY, &Options::new(1 << 20).unwrap()).unwrap();
     let mut log = LogStore::open(parts.wal, &recovered, Arc::new(Progress::default())).unwrap();
@@ -183,7 +183,7 @@ async fn what_was_replaced_is_not_read_while_the_disk_still_has_it() {
 }
 
 #[tokio::test]
-async fn a_purge_leaves_the_log_where_it_ends() {
+async fn purging_every_entry_keeps_the_last_log_id() {
     let shared: Arc<dyn Disk> = Arc::new(FaultDisk::new());
     let mut log = create(&shared, Path::new("/wal"));
     log.blocking_append((0..10).map(|index| entry(1, index, 0))).await.unwrap();
@@ -210,7 +210,7 @@ async fn a_purge_beyond_a_tail_of_a_later_term_ends_the_log_at_the_snapshot() {
     log.keep_purged().await.unwrap();
     let crashed: Arc<dyn Disk> = Arc::new(disk.crashed(Crash::LoseUnsynced));
     for mut log in [open(&crashed, Path::new("/wal")), log] {
-        // Peers remember the stale entry, and would take a log without its note for one that was rolled back.
+        // Peers remember the stale entry. Without the mark of L5, they would conclude that this disk was rolled back.
         assert_eq!((log.last(), log.highest_held()), (Some(snapshot), Some(stale)));
         log.blocking_append([entry(2, 7, 0)]).await.unwrap();
         assert_eq!(log.durable_last(), Some(log_id(2, 1, 7)));
@@ -218,16 +218,16 @@ async fn a_purge_beyond_a_tail_of_a_later_term_ends_the_log_at_the_snapshot() {
 }
 
 #[tokio::test]
-async fn the_tail_is_bounded_and_what_left_it_is_read_from_the_disk() {
+async fn the_tail_is_bounded_and_evicted_entries_are_read_from_disk() {
     const ENTRIES: u64 = 40;
-    // So that all of them are more than the tail holds, and more than one read takes.
+    // Together the entries exceed both the tail's limit and the size of one read.
     let size = limits::LOG_TAIL_BYTES_MAX.max(limits::LOG_READ_BYTES_MAX * 3 / 2) / ENTRIES as usize;
     let shared: Arc<dyn Disk> = Arc::new(FaultDisk::new());
     let mut log = create(&shared, Path::new("/wal"));
     for index in 0..ENTRIES {
         log.blocking_append([entry(1, index, size)]).await.unwrap();
     }
-    assert_eq!(log.tail.lock().first, 0, "nothing that is not applied leaves the tail");
+    assert_eq!(log.tail.lock().first, 0, "unapplied entries stay in the tail");
     log.progress.set_applied(ENTRIES - 1);
     log.blocking_append([entry(1, ENTRIES, size)]).await.unwrap();
     let first = log.tail.lock().first;
@@ -243,7 +243,7 @@ async fn the_tail_is_bounded_and_what_left_it_is_read_from_the_disk() {
 
 /// A node that catches up has a log that is far ahead of what it has applied.
 #[tokio::test]
-async fn what_is_not_applied_is_bounded_too_and_may_be_replaced() {
+async fn unapplied_entries_are_bounded_too_and_can_be_replaced() {
     const SIZE: usize = 1 << 20;
     let count = (limits::LOG_TAIL_UNAPPLIED_BYTES_MAX / SIZE) as u64;
     let disk = FaultDisk::new();
@@ -251,7 +251,7 @@ async fn what_is_not_applied_is_bounded_too_and_may_be_replaced() {
     let mut log = create(&shared, Path::new("/wal"));
     for index in 0..count {
         log.blocking_append([entry(1, index, SIZE)]).await.unwrap();
-        // What is being appended is held until it is durable.
+        // An entry stays in the tail until it is durable.
         assert!(log.tail.lock().bytes <= limits::LOG_TAIL_UNAPPLIED_BYTES_MAX + 3 * SIZE);
     }
     let first = log.tail.lock().first;
@@ -267,7 +267,7 @@ async fn what_is_not_applied_is_bounded_too_and_may_be_replaced() {
         assert!(ahead.len() * SIZE <= limits::LOG_READ_BYTES_MAX);
     }
     assert!(log.load(log_id(2, 1, 0), &mut ahead).await.is_err());
-    // Nothing of it is committed: another leader replaces what has left the tail already.
+    // None of the entries is committed, so a new leader can replace those that were already evicted.
     log.truncate_after(Some(log_id(1, 1, first - 3))).await.unwrap();
     assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(log_id(1, 1, first - 3)));
     assert_eq!(log.try_get_log_entries(first - 3..).await.unwrap(), [entry(1, first - 3, SIZE)]);

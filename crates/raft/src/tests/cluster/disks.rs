@@ -1,4 +1,4 @@
-//! What becomes of a node whose disk has lost, forgotten or changed something.
+//! Tests of recovery from a lost, rolled-back or corrupted disk.
 
 use std::path::PathBuf;
 
@@ -19,7 +19,7 @@ fn large(number: u64) -> Arc<Logged> {
 }
 
 impl Member {
-    /// The files of its log, the oldest first.
+    /// The segment files of its log, oldest first.
     fn segments(&self) -> Vec<PathBuf> {
         let dir = Path::new(DIR).join("wal");
         self.disk.list(&dir).unwrap().into_iter().map(|name| dir.join(name)).collect()
@@ -41,7 +41,7 @@ impl Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_the_death_of_all_one_alone_waits_and_two_go_on() {
+async fn after_all_nodes_crash_one_waits_until_a_second_starts() {
     let mut cluster = Cluster::new(3).await;
     cluster.claim(1).await;
     for id in 1..=3 {
@@ -52,10 +52,10 @@ async fn after_the_death_of_all_one_alone_waits_and_two_go_on() {
     assert!(alone.has_log());
     tokio::time::sleep(Duration::from_millis(2500)).await;
     let status = alone.status();
-    assert_eq!((status.role, status.leader_id), (NodeRole::Follower, None), "no timer ends the waiting");
+    assert_eq!((status.role, status.leader_id), (NodeRole::Follower, None), "V3: the wait has no timeout");
     assert_eq!(status.cluster_id, Some(ClusterId([2; 16])));
     assert_eq!(alone.propose(claim(1)).await.unwrap_err().code, Code::Unavailable);
-    assert!(alone.shared.running.load().is_none(), "there is nothing that could vote");
+    assert!(alone.shared.running.load().is_none(), "V1: Raft has not started");
     cluster.member(2).start().await;
     assert!(is_in_progress(&cluster.claim(1).await));
     cluster.member(3).start().await;
@@ -63,7 +63,7 @@ async fn after_the_death_of_all_one_alone_waits_and_two_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_of_yesterday_is_put_aside_and_healed() {
+async fn a_rolled_back_disk_is_set_aside_and_rebuilt() {
     let mut cluster = Cluster::new(3).await;
     cluster.claim(1).await;
     cluster.agree().await;
@@ -73,7 +73,7 @@ async fn a_disk_of_yesterday_is_put_aside_and_healed() {
         cluster.claim(key).await;
     }
     cluster.agree().await;
-    // What it has acknowledged is noted at most a second late.
+    // Acknowledgements are saved at most a second late.
     tokio::time::sleep(Duration::from_millis(2 * limits::PEER_MARKS_MS)).await;
     let member = cluster.member(id);
     member.kill(false).await;
@@ -88,7 +88,7 @@ async fn a_disk_of_yesterday_is_put_aside_and_healed() {
         (votes && status.role == NodeRole::Follower).then_some(())
     };
     wait_long(is_voter).await;
-    // Until the change is through, both sets of voters have to agree.
+    // Wait for joint consensus to end, because until then both voter sets need a majority.
     let is_settled = || {
         let settled = |member: &Member| {
             let running = member.consensus().shared.running.load_full()?;
@@ -98,22 +98,22 @@ async fn a_disk_of_yesterday_is_put_aside_and_healed() {
     };
     wait_long(is_settled).await;
     cluster.agree().await;
-    assert!(cluster.has_set_aside(id), "what was there is kept");
+    assert!(cluster.has_set_aside(id), "Q1: the old files are kept");
     let replaced = format!("member_replaced node:{id} ");
     let is_audited = || {
         let rows = audited(cluster.live().next()?.consensus());
         rows.iter().any(|row| row.starts_with(&replaced)).then_some(())
     };
     wait_long(is_audited).await;
-    // It counts again.
+    // The rebuilt node counts toward the majority again.
     let other = cluster.live().map(|m| m.id).find(|other| *other != id).unwrap();
     cluster.member(other).kill(true).await;
     assert!(is_in_progress(&cluster.claim(19).await));
 }
 
-/// What a leader holds it acknowledges to nobody: the others remember what it has told them.
+/// A leader acknowledges its entries to nobody, so the others must remember what it reported in status polls.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leaders_disk_of_yesterday_is_put_aside_though_only_one_member_can_tell() {
+async fn one_member_is_enough_to_detect_a_leaders_rolled_back_disk() {
     let mut cluster = Cluster::new(3).await;
     cluster.claim(1).await;
     cluster.agree().await;
@@ -137,7 +137,7 @@ async fn a_leaders_disk_of_yesterday_is_put_aside_though_only_one_member_can_tel
     member.disk = yesterday;
     member.start().await;
     wait_long(|| cluster.has_set_aside(leader).then_some(())).await;
-    // Nothing that was decided is missing once the third is back.
+    // Once the third node is back, no committed claim is missing.
     cluster.member(others[1]).start().await;
     for key in 1..20 {
         assert!(is_in_progress(&cluster.claim(key).await));
@@ -149,14 +149,14 @@ fn cluster_disk(cluster: &Cluster, id: NodeId) -> Option<semel_core::id::DiskId>
 }
 
 fn member_disk(cluster: &Cluster, id: NodeId) -> FaultDisk {
-    let member = cluster.members.iter().find(|member| member.id == id).expect("a node of this id");
+    let member = cluster.members.iter().find(|member| member.id == id).expect("the node exists");
     member.disk.crashed(Crash::LoseUnsynced)
 }
 
 impl Cluster {
-    /// Whether a node has put something aside.
+    /// Whether a node has a `quarantine-*` directory.
     pub(super) fn has_set_aside(&self, id: NodeId) -> bool {
-        let member = self.members.iter().find(|member| member.id == id).expect("a node of this id");
+        let member = self.members.iter().find(|member| member.id == id).expect("the node exists");
         member.disk.paths().iter().any(|path| path.to_string_lossy().contains("quarantine-"))
     }
 }
@@ -230,10 +230,10 @@ async fn a_member_is_rebuilt_wherever_its_start_finds_the_log_damaged() {
     }
 }
 
-/// A message is on its way in while the log that it is for is put aside: the empty one in its place must not answer it, or
-/// the leader counts what was lost as kept.
+/// A message for the old disk arrives while its log is being set aside. The new, empty disk must not answer it, or the
+/// leader would count lost entries as replicated.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_meant_for_the_old_disk_is_not_heard_by_the_new_one() {
+async fn a_message_for_the_old_disk_is_rejected_by_the_new_one() {
     let cluster = Cluster::new(3).await;
     cluster.claim(1).await;
     cluster.agree().await;
@@ -258,14 +258,14 @@ async fn what_is_meant_for_the_old_disk_is_not_heard_by_the_new_one() {
     let refused = late.await.err().expect("the disk it was meant for is gone");
     assert!(refused.message().contains("disk"), "{refused}");
     assert!(shared.admit(&envelope).await.is_err());
-    // It is healed all the same.
+    // The node is still rebuilt afterwards.
     wait_long(|| (cluster.node(id).status().role == NodeRole::Follower).then_some(())).await;
     assert_ne!(cluster_disk(&cluster, id), Some(identity.disk_id));
 }
 
-/// A node that still learns the log knows a member by the disk before, and has to hear it all the same: it may lead by now.
+/// A lagging node lists a member's previous disk. It must still accept the new disk, which may be the leader by now.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_that_a_newer_membership_names_is_heard_by_who_has_not_learnt_of_it() {
+async fn a_lagging_node_admits_a_disk_from_a_newer_membership() {
     let cluster = Cluster::new(3).await;
     cluster.claim(1).await;
     cluster.agree().await;
@@ -288,14 +288,14 @@ async fn a_disk_that_a_newer_membership_names_is_heard_by_who_has_not_learnt_of_
     let later = log_id(known.leader_id.term, known.leader_id.node_id, known.index + 1);
     let newer = StoredMembership::new(Some(later), Membership::new(voters, nodes).unwrap());
     shared.heard(&Envelope { cluster_id: ClusterId([9; 16]), ..envelope }, tells(newer.clone()));
-    assert!(shared.admit(&envelope).await.is_err(), "another cluster's membership says nothing");
+    assert!(shared.admit(&envelope).await.is_err(), "another cluster's membership is ignored");
     shared.heard(&envelope, tells(newer));
     assert!(shared.admit(&envelope).await.is_ok());
 }
 
-/// What a node goes on with is found damaged while its core starts, before it knows of any member.
+/// Damage can be found while openraft starts, before it lists any member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_core_that_has_not_told_of_its_members_yet_has_those_that_were_noted() {
+async fn the_promise_supplies_the_member_count_until_raft_has_a_membership() {
     let cluster = Cluster::new(3).await;
     cluster.claim(1).await;
     cluster.agree().await;
@@ -310,7 +310,7 @@ async fn a_core_that_has_not_told_of_its_members_yet_has_those_that_were_noted()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bit_flipped_in_a_node_that_is_alone_ends_it_with_a_line() {
+async fn a_single_node_with_a_corrupt_log_exits_with_the_reason() {
     let mut cluster = Cluster::new(1).await;
     for number in 0..8 {
         cluster.propose_on_leader(large(number)).await;
@@ -325,11 +325,11 @@ async fn a_bit_flipped_in_a_node_that_is_alone_ends_it_with_a_line() {
     member.start().await;
     let line = wait_long(|| said.lock().iter().find(|line| line.contains("the log is damaged")).cloned()).await;
     assert!(line.contains(&sealed.display().to_string()) && line.contains("backup"), "{line}");
-    assert!(!cluster.has_set_aside(1), "a node alone puts nothing aside");
+    assert!(!cluster.has_set_aside(1), "a single node sets nothing aside");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_another_cluster_left_is_put_aside_only_when_an_operator_says_so() {
+async fn another_clusters_data_is_set_aside_only_by_an_operator() {
     let mut cluster = Cluster::new(3).await;
     let stranger = Cluster::unformed(1).await;
     let other = Init { cluster_id: ClusterId([9; 16]), lineage_id: LineageId([9; 16]), ..init() };
@@ -348,11 +348,11 @@ async fn what_another_cluster_left_is_put_aside_only_when_an_operator_says_so() 
     member.start().await;
     let id = cluster.leader_among(&[1]).await.status().node_id;
     assert_ne!(id, 1);
-    // The first word of a member ends its own cluster: it neither votes nor serves, in whichever.
+    // The first message from a member stops the node's own cluster. It then neither votes nor serves in either.
     wait_long(|| (cluster.node(1).status().role == NodeRole::WaitingForReplace).then_some(())).await;
     assert_eq!(cluster.node(1).propose(claim(1)).await.unwrap_err().code, Code::Unavailable);
     assert_eq!(cluster.node(1).read_barrier().await.unwrap_err().code, Code::Unavailable);
-    // Earlier tries of the replacement get this far before they time out.
+    // Simulate earlier attempts at the replacement that got this far and timed out.
     for _ in 0..=semel_core::limits::SET_ASIDE_DIRS_KEPT {
         cluster.node(1).shared.put_aside_for(ClusterId([2; 16]), DiskId::default()).await.unwrap();
     }
@@ -364,9 +364,9 @@ async fn what_another_cluster_left_is_put_aside_only_when_an_operator_says_so() 
     assert!(cluster.has_set_aside(1));
 }
 
-/// The log is gone and the promise is not: whoever remembers the disk tells that there was one.
+/// The log is gone, but the promise remains. The members' records of that disk id show that it had a log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_that_vanished_is_no_new_beginning() {
+async fn a_node_that_lost_its_log_is_rebuilt_under_a_new_disk_id() {
     for keeps_store in [true, false] {
         let mut cluster = Cluster::new(3).await;
         cluster.claim(1).await;
@@ -387,9 +387,9 @@ async fn a_log_that_vanished_is_no_new_beginning() {
     }
 }
 
-/// A promise that rotted: whoever has a log is known by it, whoever has none waits for an operator; both start.
+/// With a corrupt promise file, a node that has a log uses that, and a node without one waits for an operator.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_promise_keeps_nobody_from_starting() {
+async fn a_damaged_promise_does_not_prevent_start_up() {
     for keeps_log in [true, false] {
         let mut cluster = Cluster::new(3).await;
         cluster.claim(1).await;
@@ -415,9 +415,10 @@ async fn a_damaged_promise_keeps_nobody_from_starting() {
     }
 }
 
-/// Nothing of a cluster that was begun and never got its first entry is lost by a restart: the same call goes on.
+/// The log was created, but its first entry was never written. After a restart, repeating `init` finishes the
+/// bootstrap.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_init_that_broke_off_before_the_first_entry_goes_on_after_a_restart() {
+async fn an_init_interrupted_before_the_first_entry_resumes_after_a_restart() {
     let mut cluster = Cluster::unformed(3).await;
     let shared = Arc::clone(&cluster.node(1).shared);
     let addresses = cluster.addresses();
@@ -439,9 +440,9 @@ async fn an_init_that_broke_off_before_the_first_entry_goes_on_after_a_restart()
     cluster.agree().await;
 }
 
-/// The newest two of what was put aside stay; older ones go once the node votes again, not before.
+/// The two newest directories stay. Older ones are deleted only once the node is a voter again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn old_set_aside_dirs_go_once_the_node_is_healed() {
+async fn old_quarantine_directories_are_deleted_once_the_node_is_rebuilt() {
     let mut cluster = Cluster::new(3).await;
     cluster.claim(1).await;
     let id = cluster.follower().await.status().node_id;
@@ -453,7 +454,7 @@ async fn old_set_aside_dirs_go_once_the_node_is_healed() {
         member.disk.open(&dir.join("segment"), semel_storage::disk::Mode::CreateNew).unwrap();
     }
     let kept = |cluster: &Cluster| {
-        let member = cluster.members.iter().find(|member| member.id == id).expect("a node of this id");
+        let member = cluster.members.iter().find(|member| member.id == id).expect("the node exists");
         let dirs = member.disk.dirs(Path::new(DIR)).unwrap();
         let at = dirs.iter().filter_map(|name| name.strip_prefix("quarantine-")?.parse::<u64>().ok());
         at.collect::<std::collections::BTreeSet<_>>().into_iter().collect::<Vec<_>>()
@@ -461,14 +462,15 @@ async fn old_set_aside_dirs_go_once_the_node_is_healed() {
     assert_eq!(kept(&cluster), [1, 2, 3]);
     cluster.member(id).start().await;
     wait_long(|| (kept(&cluster) == [2, 3]).then_some(())).await;
-    // Damage adds one, and the oldest goes.
+    // New damage adds a directory, and the oldest is deleted.
     cluster.node(id).shared.peers.report("the log is damaged".to_owned());
     let newest = wait_long(|| kept(&cluster).last().filter(|at| **at > 3).copied()).await;
     wait_long(|| (kept(&cluster) == [3, newest]).then_some(())).await;
     cluster.agree().await;
 }
 
-/// Nobody heals a disk that the cluster has replaced before: the node must not look as if that were under way.
+/// The leader won't rebuild a disk that it has already replaced, so the node must not report that a rebuild is under
+/// way.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_copy_of_a_replaced_disk_waits_for_an_operator() {
     let mut cluster = Cluster::new(3).await;

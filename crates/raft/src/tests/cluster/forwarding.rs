@@ -1,4 +1,4 @@
-//! What a follower sends to the leader, and when.
+//! Tests of how a follower batches and orders the commands that it forwards.
 
 use std::pin::pin;
 
@@ -8,7 +8,7 @@ use semel_records::codec::wire::Answers;
 use super::{super::fairness::elsewhere, *};
 use crate::base::codec::message::Told;
 
-/// A claim of about so many bytes more.
+/// A claim with about `bytes` of padding.
 fn padded(key: u64, bytes: usize) -> Arc<Logged> {
     let claim = claim_of(key);
     Arc::new(Logged::from(Command::Claim(Claim { labels: Some(Sealed::plain(vec![1; bytes])), ..claim }.into())))
@@ -28,16 +28,16 @@ async fn commands_of_one_call_keep_their_order_however_many_messages_they_take()
     }
 }
 
-/// Queues a command, and waits until the proposer has left no more than so many.
+/// Queues a command, and waits until at most `left` commands remain in the queue.
 async fn sent(follower: &Consensus, command: Arc<Logged>, left: usize) {
     pin!(follower.propose(command)).now_or_never();
     wait_long(|| (follower.queued().0 <= left).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_silent_leader_is_sent_few_messages_of_one_tenant_and_those_of_many() {
+async fn a_silent_leader_blocks_one_tenants_messages_but_not_other_tenants() {
     let mut cluster = Cluster::new(3).await;
-    // An unanswered message is given up after seconds: where the machine is so slow, the round tells nothing.
+    // An unanswered message times out after a few seconds. If the machine is that slow, the round is inconclusive.
     for _ in 0..5 {
         let (leader, follower) = (cluster.leader().await.status().node_id, cluster.follower().await.clone());
         let address = cluster.member(leader).addresses.peer.clone();
@@ -63,7 +63,7 @@ async fn a_silent_leader_is_sent_few_messages_of_one_tenant_and_those_of_many() 
         }
         net.release(&address);
     }
-    panic!("in no round was one tenant alone held back, before the first was given up");
+    panic!("no round held back just the one tenant before its first message timed out");
 }
 
 /// On one thread, so that the counts don't depend on how the system schedules the callers and the proposer.

@@ -1,4 +1,5 @@
-//! A network that can be cut off from one node, both ways or one way, and can hold up what that node is answered.
+//! A fault-injecting network that can partition a node, in one direction or both, and delay the responses that it
+//! receives.
 
 use std::{
     collections::BTreeMap,
@@ -20,13 +21,13 @@ use tokio::{
     net::TcpListener,
 };
 
-/// Whether a node can be heard.
+/// The network faults of one node.
 #[derive(Default)]
 pub(super) struct Cuttable {
     is_cut: AtomicBool,
     is_mute: AtomicBool,
     has_swallowed: AtomicBool,
-    /// Addresses whose answers are held up, and who waits for them.
+    /// The addresses whose responses are delayed, and the wakers of their readers.
     held: Mutex<BTreeMap<String, Vec<Waker>>>,
 }
 
@@ -43,7 +44,7 @@ impl Cuttable {
         self.is_cut.load(Ordering::SeqCst)
     }
 
-    /// What it writes is lost from now on, and it isn't told.
+    /// Silently drops everything that the node writes from now on.
     pub(crate) fn mute(&self) {
         self.is_mute.store(true, Ordering::SeqCst);
     }
@@ -103,10 +104,10 @@ impl Listener for CutListener {
     }
 }
 
-/// Breaks at the first use after the cut.
+/// A stream that fails on its first use after the partition begins.
 struct CutStream {
     inner: Stream,
-    /// Of the other end.
+    /// The remote address.
     address: String,
     cut: Arc<Cuttable>,
 }

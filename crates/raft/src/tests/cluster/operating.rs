@@ -1,4 +1,4 @@
-//! Clocks that are wrong, releases that differ, and nodes that leave.
+//! Tests of clock skew, rolling upgrades and membership changes.
 
 use std::sync::atomic::AtomicI64;
 
@@ -7,7 +7,7 @@ use semel_runtime::clock::Monotonic;
 
 use super::*;
 
-/// The machine's clock, with a date that is off.
+/// The system clock, with an offset on the wall time.
 #[derive(Default)]
 pub(super) struct Skewed {
     inner: SystemClock,
@@ -32,7 +32,7 @@ impl Clock for Skewed {
 
 const HOUR_MS: i64 = 3_600_000;
 
-/// How far cluster time is from the true one, by a claim that is decided now, ms.
+/// Makes a claim, and returns how far its cluster time is from the real time, in ms.
 async fn off_ms(cluster: &Cluster, key: u64) -> i64 {
     let now = cluster.claim(key).await.now;
     let ms = |time: Time| i64::try_from(time.0).unwrap();
@@ -40,13 +40,13 @@ async fn off_ms(cluster: &Cluster, key: u64) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_bad_clock_of_three_neither_rushes_nor_stops_nor_turns_time_back() {
+async fn one_wrong_clock_of_three_does_not_disturb_cluster_time() {
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await.status().node_id;
     assert!(off_ms(&cluster, 1).await.abs() < 2000);
     let mut last = cluster.claim(2).await.now;
     let mut key = 10;
-    // The leader's own clock is an hour ahead, then an hour behind, then both in turns.
+    // The leader's clock alternates between an hour ahead and an hour behind.
     for ahead_ms in [HOUR_MS, -HOUR_MS, HOUR_MS, -HOUR_MS, 0] {
         cluster.member(leader).clock.set(ahead_ms);
         for _ in 0..6 {
@@ -55,7 +55,7 @@ async fn one_bad_clock_of_three_neither_rushes_nor_stops_nor_turns_time_back() {
             let off = off_ms(&cluster, key).await;
             assert!(off.abs() < 5000, "{ahead_ms} ms ahead, and time is off by {off} ms");
             let now = cluster.claim(key + 10_000).await.now;
-            assert!(now >= last, "time never turns back");
+            assert!(now >= last, "time never goes back");
             last = now;
         }
     }
@@ -90,7 +90,7 @@ async fn a_new_level_is_reached_only_when_all_voters_understand_it() {
     wait_long(|| (1..=3).all(|id| level(id) == Some(newer)).then_some(())).await;
     cluster.claim(1).await;
     cluster.agree().await;
-    // A node of the older release can learn, and not vote.
+    // A node on the older release can be added as a learner, but not promoted.
     let mut cluster = cluster;
     cluster.members.push(Member::new(4).await);
     let address = cluster.member(4).addresses.clone();
@@ -98,7 +98,7 @@ async fn a_new_level_is_reached_only_when_all_voters_understand_it() {
     let heard = Arc::clone(&said);
     fatal::set_hook(Arc::new(move |reason| heard.lock().push(reason.to_owned())));
     cluster.node(1).add(4, address, BY, AT_MOST).await.unwrap();
-    // What it can't understand ends it.
+    // It exits when it sees a feature level that it doesn't support.
     wait_long(|| said.lock().iter().find(|line| line.contains("feature level")).cloned()).await;
     let refused = wait_long_async(|| async {
         let refused = cluster.node(1).promote(4, BY, Duration::from_millis(500)).await.err()?;
@@ -107,15 +107,15 @@ async fn a_new_level_is_reached_only_when_all_voters_understand_it() {
     assert!(refused.await.detail.contains("upgrade"));
 }
 
-/// What a member said a moment before it died doesn't make it a live one.
+/// A report from just before a member died must not count it as alive.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_member_is_removed_beside_one_that_has_just_died() {
+async fn a_removal_is_refused_if_a_remaining_voter_has_just_died() {
     let mut cluster = Cluster::new(3).await;
     cluster.claim(1).await;
     let leader = cluster.leader().await.clone();
     let mut others = (1..=3).filter(|id| *id != leader.status().node_id);
     let (dead, removed) = (others.next().unwrap(), others.next().unwrap());
-    // The leader has just heard it.
+    // Wait for a fresh report from it.
     wait_long(|| leader.shared.peers.tracker.is_reachable(dead, Duration::from_millis(500)).then_some(())).await;
     cluster.member(dead).kill(true).await;
     let refused = leader.remove(removed, false, BY, AT_MOST).await.unwrap_err();
@@ -130,7 +130,7 @@ async fn a_node_knows_whether_it_is_cut_off() {
     let cluster = Cluster::new(3).await;
     cluster.claim(1).await;
     let follower = cluster.follower().await.clone();
-    // Whoever has passed a barrier is in touch, also where it has not been told anything by itself yet.
+    // Passing a read barrier counts as contact with the leader, even without a status report.
     follower.read_barrier().await.unwrap();
     follower.shared.peers.tracker.forget_all();
     assert!(follower.is_in_touch());
@@ -148,9 +148,9 @@ fn has_just_begun(node: &Consensus) -> bool {
     node.running().unwrap().members.began.elapsed() < Duration::from_millis(limits::HELLO_FRESH_MS)
 }
 
-/// Else claims that wait at a new cluster would be sent away before its first round of hellos.
+/// Otherwise claims that wait at a new cluster would be refused before its first status poll.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_has_heard_nobody_yet_is_cut_off_only_after_a_while() {
+async fn a_new_node_reports_a_lost_quorum_only_after_a_grace_period() {
     let cluster = Cluster::unformed(3).await;
     let node = cluster.node(1);
     node.init(cluster.addresses(), init()).await.unwrap();
@@ -160,9 +160,9 @@ async fn a_node_that_has_heard_nobody_yet_is_cut_off_only_after_a_while() {
     assert!(!has_just_begun(node));
 }
 
-/// Who is left says that nobody leads, and judges no clock that it doesn't hear of.
+/// The last live node reports no leader, and no clock offsets for members that it doesn't hear from.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_dead_are_not_said_to_lead_or_to_have_a_wrong_clock() {
+async fn status_shows_no_leader_or_clock_offset_for_dead_members() {
     let mut cluster = Cluster::new(3).await;
     cluster.claim(1).await;
     let left = cluster.follower().await.status().node_id;
@@ -178,13 +178,13 @@ async fn the_dead_are_not_said_to_lead_or_to_have_a_wrong_clock() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_node_learns_that_it_was() {
+async fn a_removed_node_learns_of_its_removal() {
     let cluster = Cluster::new(3).await;
     cluster.claim(1).await;
     let removed = cluster.follower().await.status().node_id;
     let node = cluster.node(removed).clone();
     cluster.leader().await.remove(removed, false, BY, AT_MOST).await.unwrap();
-    tokio::time::timeout(AT_MOST, node.removed()).await.expect("it learns of it");
+    tokio::time::timeout(AT_MOST, node.removed()).await.expect("the node learns of its removal in time");
     let others: Vec<_> = (1..=3).filter(|id| *id != removed).collect();
     for id in others {
         let mut removed = cluster.node(id).shared.removed.subscribe();

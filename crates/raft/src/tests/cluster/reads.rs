@@ -1,4 +1,4 @@
-//! A read is made sure of by what is asked after it came, and by nothing else.
+//! Tests of C5: only responses to messages that were sent after a read arrived can confirm it.
 
 use super::*;
 
@@ -11,7 +11,7 @@ async fn late_answers_to_earlier_appends_confirm_no_read() {
     let net = Arc::clone(&cluster.member(node_id).cut);
     let followers: Vec<_> = cluster.live().filter(|member| member.id != node_id).collect();
 
-    // Both take an entry, and their answers are held up. Nothing that the leader says after that reaches anybody.
+    // Both followers accept an entry, but their responses are delayed. All later messages from the leader are dropped.
     followers.iter().for_each(|follower| net.hold(&follower.addresses.peer));
     let proposing = leader.clone();
     let proposed = tokio::spawn(async move { proposing.propose(claim(1)).await });
@@ -21,7 +21,8 @@ async fn late_answers_to_earlier_appends_confirm_no_read() {
     let read = tokio::spawn(async move { leader.read_barrier().await });
     wait_long(|| net.has_swallowed().then_some(())).await;
 
-    // The first answer commits the entry, of which the other follower is told; then its own answer comes.
+    // The first response commits the entry, and the leader announces that to the other follower. Then that follower's
+    // earlier response arrives.
     net.release(&followers[0].addresses.peer);
     let _ = proposed.await.unwrap();
     net.release(&followers[1].addresses.peer);

@@ -1,4 +1,4 @@
-//! What becomes of a node whose disk an operator replaces.
+//! Tests of `semel cluster replace`.
 
 use semel_core::id::DiskId;
 
@@ -7,9 +7,10 @@ use crate::base::codec::message::{
     AskPromise, Change, End, Envelope, Founder, NodeState, PEER_VERSION, Promise, PromiseAnswer,
 };
 
-/// It may be on its way back into a cluster of several: that waits for nobody's word but theirs, and takes no part in this one.
+/// The disk belongs to another multi-node cluster. Its rejoin check waits for that cluster's members, so it never takes
+/// part in this one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_several_others_left_is_told_and_can_be_replaced() {
+async fn a_disk_of_another_multi_node_cluster_is_reported_and_can_be_replaced() {
     let mut cluster = Cluster::new(3).await;
     let mut strangers = Cluster::unformed(3).await;
     let other = Init { cluster_id: ClusterId([9; 16]), lineage_id: LineageId([9; 16]), ..init() };
@@ -39,9 +40,9 @@ async fn what_several_others_left_is_told_and_can_be_replaced() {
     assert!(cluster.has_set_aside(id));
 }
 
-/// Whoever was to see to it may be gone after the first step: then the node itself asks until it votes.
+/// The leader may fail after the first step. The node then keeps asking until it is a voter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replacement_that_broke_off_is_finished_by_the_node_itself() {
+async fn an_interrupted_replacement_is_finished_by_the_node_itself() {
     let mut cluster = Cluster::new(3).await;
     cluster.claim(1).await;
     let wiped = cluster.follower().await.status().node_id;
@@ -51,7 +52,7 @@ async fn a_replacement_that_broke_off_is_finished_by_the_node_itself() {
     member.start().await;
     wait_long(|| (cluster.node(wiped).status().role == NodeRole::WaitingForReplace).then_some(())).await;
     let leader = cluster.leader_among(&[wiped]).await.clone();
-    // Too short for the new disk to catch up: it stays a learner.
+    // The timeout is too short for the new disk to catch up, so it stays a learner.
     let refused = leader.replace(wiped, None, true, BY, Duration::from_millis(1)).await.unwrap_err();
     assert_eq!(refused.code, Code::Unavailable, "{refused}");
     let standing = |status: &crate::Status| {
@@ -61,16 +62,16 @@ async fn a_replacement_that_broke_off_is_finished_by_the_node_itself() {
     assert_eq!(standing(&leader.status()), Some(MembershipState::Learner));
     wait_long(|| (standing(&leader.status()) == Some(MembershipState::Voter)).then_some(())).await;
     wait_long(|| (cluster.node(wiped).status().role == NodeRole::Follower).then_some(())).await;
-    // Whoever had asked for it asks again, and is told that it is done; another replacement of a disk that is there is refused.
+    // The caller's retry succeeds. A further request would replace a live disk, and is refused.
     leader.replace(wiped, None, false, BY, AT_MOST).await.unwrap();
     assert_eq!(leader.replace(wiped, None, false, BY, AT_MOST).await.unwrap_err().code, Code::WrongState);
     assert!(is_in_progress(&cluster.claim(1).await));
     cluster.agree().await;
 }
 
-/// The cluster has taken in the first new disk, which does not vote yet, and says that it waits for another one.
+/// The first new disk has joined as a learner, and then reports that it needs to be replaced too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_disk_that_fails_while_it_learns_can_be_replaced_and_votes_then() {
+async fn a_new_disk_that_fails_as_a_learner_can_be_replaced_by_a_voter() {
     let mut cluster = Cluster::new(3).await;
     cluster.claim(1).await;
     let id = cluster.follower().await.status().node_id;
@@ -81,7 +82,7 @@ async fn a_new_disk_that_fails_while_it_learns_can_be_replaced_and_votes_then() 
     wait_long(|| (cluster.node(id).status().role == NodeRole::WaitingForReplace).then_some(())).await;
     let leader = cluster.leader_among(&[id]).await.clone();
     leader.replace(id, None, true, BY, Duration::from_millis(1)).await.unwrap_err();
-    // Nobody goes on with it meanwhile.
+    // Hold the lock, so that the first replacement can't continue.
     let running = leader.shared.running.load_full().unwrap();
     let alone = running.changes.changing.lock().await;
     let standing = || leader.status().members.iter().find(|member| member.node_id == id).map(|member| member.standing);
@@ -89,7 +90,7 @@ async fn a_new_disk_that_fails_while_it_learns_can_be_replaced_and_votes_then() 
     let shared = &cluster.node(id).shared;
     let learner = wait_long(|| shared.running.load_full()).await;
     {
-        // The leader goes on speaking to it: it must not take part again meanwhile.
+        // The leader keeps sending to it, so hold the lock to keep it from rejoining.
         let _forming = shared.forming.lock().await;
         shared.standing.lock().is_waiting = true;
         shared.running.store(None);
@@ -106,10 +107,10 @@ async fn a_new_disk_that_fails_while_it_learns_can_be_replaced_and_votes_then() 
     cluster.agree().await;
 }
 
-/// A member that was away while another's disk was replaced knows that one by the disk before. The others tell it better: else
-/// it would refuse the new disk for as long as that leads, and it is the leader alone who could tell it in the log.
+/// A member that was offline during a replacement still lists the old disk. It must learn of the new one from status
+/// polls. Otherwise it would reject that disk while it leads, and only the leader can replicate the change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_was_away_while_a_disk_was_replaced_follows_it_as_its_leader() {
+async fn a_member_that_missed_a_replacement_follows_the_new_disk_as_its_leader() {
     let mut cluster = Cluster::new(5).await;
     cluster.claim(1).await;
     cluster.agree().await;
@@ -129,10 +130,10 @@ async fn who_was_away_while_a_disk_was_replaced_follows_it_as_its_leader() {
     assert_eq!(cluster.node(away).status().leader_id, Some(replaced));
 }
 
-/// A leader that gave up on its question, or leads no more, may still be heard when the new disk votes already: one that knew the
-/// disk before, or one that has seen that leave.
+/// A timed-out request, or one from a deposed leader, can arrive when the new disk is already a voter. It names either
+/// the old disk or, if its sender saw that one leave, none (Q3).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_late_word_of_a_replacement_does_not_take_the_new_disk() {
+async fn a_stale_replacement_request_does_not_discard_the_new_disk() {
     let mut cluster = Cluster::new(3).await;
     cluster.claim(1).await;
     let id = cluster.follower().await.status().node_id;
@@ -160,15 +161,15 @@ async fn a_late_word_of_a_replacement_does_not_take_the_new_disk() {
         assert_eq!(answer, PromiseAnswer::Granted { disk_id: new, is_new: false });
         let answer = cluster.node(id).shared.promise(late.clone(), lost).await;
         assert!(matches!(answer, PromiseAnswer::Refused { .. }), "{answer:?}");
-        // It votes already, and may not have heard so.
+        // It is already a voter, but may not have learned that yet.
         wait_long(|| (cluster.node(id).status().role == NodeRole::Follower).then_some(())).await;
         assert_eq!(cluster.node(id).status().disk_id, Some(new));
     }
 }
 
-/// A change waits for its turn at the leader, which may lead no more by then.
+/// A change may wait for its turn on a leader that is deposed meanwhile.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_does_not_lead_takes_no_disk_away() {
+async fn a_deposed_leader_does_not_replace_a_disk() {
     let cluster = Cluster::new(3).await;
     cluster.claim(1).await;
     let (leader, deposed) = (cluster.leader().await.status().node_id, cluster.follower().await.clone());
@@ -180,9 +181,9 @@ async fn who_does_not_lead_takes_no_disk_away() {
     assert_eq!((refused.code, cluster.node(node_id).status().disk_id), (Code::Unavailable, disk));
 }
 
-/// What the leader has heard last of the node may be the word of the disk before.
+/// The leader's last report from the node may be from its previous disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_that_came_a_moment_ago_is_not_taken_for_a_lost_one() {
+async fn a_disk_that_has_just_joined_is_not_taken_for_a_lost_one() {
     let cluster = Cluster::new(3).await;
     cluster.claim(1).await;
     let (leader, id) = (cluster.leader().await.clone(), cluster.follower().await.status().node_id);
@@ -196,7 +197,7 @@ async fn a_disk_that_came_a_moment_ago_is_not_taken_for_a_lost_one() {
     assert_eq!(cluster.node(id).status().disk_id, disk);
 }
 
-/// It asks whoever it knows. The one who leads may have been no member when it noted them.
+/// The node asks the members that it knows, because the leader may have joined after it saved that list.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_does_not_know_the_leader_is_healed() {
     let mut cluster = Cluster::new(3).await;
@@ -227,9 +228,9 @@ async fn a_node_that_does_not_know_the_leader_is_healed() {
     cluster.agree().await;
 }
 
-/// The leader sees a learner's disk being replaced: only the node knows that it was on its way to vote.
+/// To the leader, this looks like the replacement of a learner. Only the node knows that it was replacing a voter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_that_is_damaged_again_while_it_heals_votes_in_the_end() {
+async fn a_voter_that_is_damaged_again_during_its_rebuild_ends_as_a_voter() {
     let mut cluster = Cluster::new(3).await;
     cluster.claim(1).await;
     let id = cluster.follower().await.status().node_id;
@@ -248,7 +249,7 @@ async fn a_voter_that_is_damaged_again_while_it_heals_votes_in_the_end() {
     assert_eq!(running.members.get(id).unwrap().disk_id, third.disk_id);
 }
 
-/// One change at a time: none of them waits for whoever is gone.
+/// Changes run one at a time, so none may wait indefinitely for a node that is down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_that_is_gone_is_not_waited_for() {
     let mut cluster = Cluster::new(3).await;

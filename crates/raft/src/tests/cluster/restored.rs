@@ -1,4 +1,4 @@
-//! A cluster of several members that comes to be from a backup.
+//! Tests of restoring a backup into a cluster of several nodes.
 
 use semel_core::id::DiskId;
 use semel_storage::store::snapshot::{SnapshotOwner, store::SnapshotStore};
@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-/// The rows of a cluster that has worked, on their way into another.
+/// A backup of a cluster with one granted claim, and that claim's fence.
 async fn incoming() -> (Incoming<impl Iterator<Item = Result<Row, EngineError>> + Send>, Fence) {
     let old = Cluster::new(1).await;
     let fence = fence(&old.claim(1).await);
@@ -43,7 +43,7 @@ async fn a_backup_forms_a_cluster_of_three() {
         assert_eq!(cluster.node(id).status().cluster_id, Some(NEW), "node {id} holds the restored state");
         assert!(cluster.node(id).records().read().globals().fence_floor.0 > old_fence.0);
     }
-    // The node that the backup came through is one of three, no more.
+    // The node that received the backup is an ordinary member, so the cluster survives its crash.
     cluster.member(1).kill(false).await;
     assert!(is_indeterminate(&cluster.claim(3).await));
     cluster.member(1).start().await;
@@ -52,7 +52,7 @@ async fn a_backup_forms_a_cluster_of_three() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn where_a_member_is_not_there_or_formed_elsewhere_nothing_is_restored() {
+async fn nothing_is_restored_if_a_member_is_down_or_in_another_cluster() {
     let (incoming, _) = incoming().await;
     let (globals, first_command) = (incoming.globals.clone(), incoming.first.clone());
     let mut cluster = Cluster::unformed(3).await;
@@ -71,7 +71,7 @@ async fn where_a_member_is_not_there_or_formed_elsewhere_nothing_is_restored() {
         confirmed_time: None,
         rows: std::iter::empty(),
     };
-    // A node that could not be reached is not tried again for a moment.
+    // Retry, because the connection to a node that was unreachable backs off for a moment.
     let until = tokio::time::Instant::now() + AT_MOST;
     let elsewhere = loop {
         match cluster.node(1).init_restored(cluster.addresses(), again()).await.unwrap_err() {
@@ -87,7 +87,7 @@ async fn where_a_member_is_not_there_or_formed_elsewhere_nothing_is_restored() {
     assert!(matches!(occupied, RestoreError::Occupied));
 }
 
-/// Three nodes on their way into a restored cluster: all have promised, node 1 has laid out its log, and died then.
+/// An interrupted restore of three nodes: all are reserved, and node 1 has written its log and then died.
 struct BrokenOff {
     cluster: Cluster,
     disks: BTreeMap<NodeId, DiskId>,
@@ -117,10 +117,10 @@ impl BrokenOff {
     }
 }
 
-/// The node that the backup came through dies when it alone has begun the log: started again, it and the others finish it, and
-/// whoever asks for the same restore again is told so.
+/// The restoring node dies while only it has a log. After its restart the cluster finishes the restore, and repeating
+/// the request reports success.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_that_broke_off_behind_its_log_is_finished() {
+async fn a_restore_interrupted_after_writing_its_log_is_finished() {
     let BrokenOff { mut cluster, lineage_id, first_position, .. } = BrokenOff::new().await;
     cluster.member(1).start().await;
     assert!(is_indeterminate(&cluster.claim(1).await));
@@ -132,10 +132,10 @@ async fn a_restore_that_broke_off_behind_its_log_is_finished() {
     assert_eq!(cluster.node(1).restored(&fewer).await.unwrap_err().code, Code::WrongState);
 }
 
-/// The node that the backup came through dies when the others have the snapshot and not the first command. They do not lead:
-/// what they hold is the state before the restore, as if nothing had been lost.
+/// T3: the restoring node dies when the others have the snapshot, but not the first command. They must not lead,
+/// because their state is that of the backup, as if nothing had been lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_that_have_not_got_the_first_command_do_not_go_on_without_it() {
+async fn members_without_the_first_command_elect_no_leader() {
     let BrokenOff { mut cluster, disks, lineage_id, .. } = BrokenOff::new().await;
     let disk: Arc<dyn Disk> = Arc::new(cluster.members[0].disk.clone());
     let owner = SnapshotOwner { lineage: lineage_id.0, cluster: NEW.0 };
@@ -148,7 +148,7 @@ async fn members_that_have_not_got_the_first_command_do_not_go_on_without_it() {
         let running = cluster.node(id).shared.join(disks[&id]).await.unwrap();
         running.raft.install_full_snapshot(vote, snapshot).await.unwrap();
     }
-    // Longer than either waits before it stands.
+    // Wait longer than either node's election timeout.
     let until = tokio::time::Instant::now() + Duration::from_secs(6);
     while tokio::time::Instant::now() < until {
         assert!([2, 3].iter().all(|id| cluster.node(*id).status().role != NodeRole::Leader));

@@ -1,4 +1,4 @@
-//! Snapshots that are sent to members.
+//! Tests of snapshot transfer to lagging members.
 
 use std::path::PathBuf;
 
@@ -14,14 +14,14 @@ impl Member {
     }
 }
 
-/// Nobody scrubs in here: that the leader's files have rotted shows by the member to which one is sent.
+/// No scrub runs during this test, so the corruption shows only when a snapshot is sent to a member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_that_has_rotted_is_not_sent_for_ever() {
+async fn a_corrupt_snapshot_is_not_resent_forever() {
     let fatal = Arc::new(Mutex::new(Vec::new()));
     let heard = Arc::clone(&fatal);
     fatal::set_hook(Arc::new(move |reason| heard.lock().push(reason.to_owned())));
     let mut cluster = Cluster::new(3).await;
-    // First the newest of its two, then every one that it has.
+    // Round 0 corrupts the newer of each node's two snapshots, and round 1 both.
     for round in 0..2 {
         let behind = cluster.follower().await.status().node_id;
         let reached = cluster.node(behind).status().last_log;

@@ -1,5 +1,6 @@
-//! openraft announces every commit in a separate append, which would double the number of messages. The next entry carries
-//! the commit index too, so such an append is held for a moment, and dropped if another follows.
+//! Commit piggybacking. openraft announces every commit in a separate append, which would double the number of
+//! messages. The next entry carries the commit index too, so such an append is held for a moment, and dropped if
+//! another follows.
 //!
 //! Nothing is held for a member that has recently asked the leader for something, because its callers wait for the commit.
 
@@ -41,8 +42,8 @@ fn is_recent(asked: &Instant) -> bool {
     asked.elapsed() < Duration::from_millis(limits::COMMITS_AWAITED_MS)
 }
 
-/// Drops the appends of a stream that a later one replaces. Each continues where the previous one ended, and its commit index
-/// is no lower.
+/// Drops empty appends that a later one supersedes. That is safe because each append continues where the previous one
+/// ended, and its commit index is no lower.
 pub(super) fn folded(
     appends: impl Stream<Item = Append> + Unpin,
     asked: watch::Receiver<Asked>,
@@ -74,7 +75,8 @@ mod tests {
     use super::*;
     use crate::base::types::{Types, Vote};
 
-    /// The commits that are told of, where appends come with these numbers of entries, and then none for good.
+    /// Feeds in appends with these numbers of entries, on a stream that then stays open. Returns the commit indexes of
+    /// the first `count` that are sent.
     async fn told(entries: &[usize], awaiting: &Awaiting, count: usize) -> Vec<u64> {
         let appends = (0..).zip(entries).map(|(commit, entries)| Append {
             vote: Vote::new_committed(1, 1),
@@ -87,7 +89,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_commit_travels_with_the_next_entry_or_alone_and_at_once_to_whoever_waits() {
+    async fn a_commit_is_piggybacked_unless_its_member_is_waiting_for_it() {
         let (awaiting, entries) = (Awaiting::default(), [0, 1, 1, 0, 0]);
         awaiting.asks(3);
         assert_eq!(told(&entries, &awaiting, 3).await, [1, 2, 4]);

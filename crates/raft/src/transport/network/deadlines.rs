@@ -1,4 +1,4 @@
-//! How long the leader waits for a member's answer to an append.
+//! Response deadlines for the leader's appends.
 //!
 //! Pings find most dead connections. After large messages they may take half a minute, because a ping can be queued behind a
 //! whole window of data. The size of the oldest unanswered message gives a closer bound.

@@ -1,8 +1,8 @@
-//! Heartbeats share a stream. The core asks for a new one for each, and so for every read barrier: to open one takes three tasks
-//! and several frames each way, more than the heartbeat itself.
+//! Stream reuse for heartbeats. openraft asks for a new stream for each heartbeat, and so for every read barrier.
+//! Opening one takes three tasks and several frames each way, which costs more than the heartbeat itself.
 //!
-//! A stream is kept only where its last heartbeat was answered and accepted. So an answer is never taken for that of a later
-//! heartbeat, which would confirm a leadership that may be over.
+//! A stream is reused only if its last heartbeat was answered and accepted. So a late response is never mistaken for
+//! that of a later heartbeat, which could confirm a deposed leader.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use tonic::Streaming;
 
 use super::{Append, AppendAnswer, Frame, NetworkClient, Types, encode_append, unreachable};
 
-/// A stream on which nothing is unanswered.
+/// An open stream with no unanswered heartbeat.
 pub(super) struct Heartbeats {
     bodies: mpsc::Sender<Bytes>,
     answers: Streaming<Frame>,
@@ -47,7 +47,7 @@ impl NetworkClient {
 
     async fn open_with(&self, first: Bytes, at_most: Duration) -> Result<Heartbeats, RPCError<Types>> {
         let (bodies, queued) = mpsc::channel(1);
-        bodies.try_send(first).expect("it is empty");
+        bodies.try_send(first).expect("a new channel has capacity");
         let ends = Instant::now() + Duration::from_millis(limits::HEARTBEAT_STREAM_MS);
         let answers = self.client.append(self.traffic, ReceiverStream::new(queued), at_most).await;
         Ok(Heartbeats { bodies, answers: answers.map_err(|error| unreachable(&error))?, ends })

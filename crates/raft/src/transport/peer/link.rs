@@ -1,4 +1,4 @@
-//! One connection to a member: opened when it is needed, kept alive while idle, opened anew when it broke.
+//! One HTTP/2 connection to a member: opened lazily, kept alive with pings, and reopened with exponential backoff.
 
 use std::{
     error::Error as _,
@@ -30,53 +30,53 @@ const BULK_BYTES_MIN: usize = 64 << 10;
 pub(crate) const BULK_PING_TIMEOUT: Duration = send_time_max(limits::PEER_STREAM_WINDOW_BYTES as usize)
     .saturating_add(Duration::from_millis(limits::PEER_PING_TIMEOUT_MS));
 
-/// How long so many bytes take on the slowest link.
+/// How long it takes to send `bytes` over the slowest link.
 pub(crate) const fn send_time_max(bytes: usize) -> Duration {
     Duration::from_millis(bytes as u64 / BYTES_PER_MS_MIN)
 }
 
-/// Why a member could not be asked, or gave no answer.
+/// Why a call to a member failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LinkError {
     /// There is no connection: nothing was sent.
     #[error("{address} can't be reached: {source}")]
     Unconnected {
-        /// Where to.
+        /// The member's address.
         address: String,
-        /// Why.
+        /// The connection error.
         source: Arc<io::Error>,
     },
     /// The connection had ended before anything was sent.
     #[error("the connection to {address} was closed before anything was sent")]
     Unsent {
-        /// Where to.
+        /// The member's address.
         address: String,
     },
-    /// It was sent, and there is no answer: perhaps it was heard.
+    /// The request was sent, but there was no valid response. The member may have executed it.
     #[error("{address} did not respond: {reason}")]
     Broken {
-        /// Where to.
+        /// The member's address.
         address: String,
-        /// What is known.
+        /// The cause, as far as it is known.
         reason: String,
     },
-    /// The member refuses.
+    /// The member rejected the request.
     #[error("{address} rejected the request: {reason}")]
     Refused {
-        /// Where to.
+        /// The member's address.
         address: String,
-        /// What it said.
+        /// The member's reason.
         reason: String,
     },
 }
 
 impl LinkError {
-    /// Whether the member can't have heard of it.
+    /// Whether the request certainly never reached the member.
     pub(crate) fn is_unsent(&self) -> bool {
         matches!(self, LinkError::Unconnected { .. } | LinkError::Unsent { .. })
     }
 
-    /// What a status tells. Only a connection that was closed before the request was dispatched has sent nothing.
+    /// Classifies a gRPC status. It counts as unsent only if the connection closed before the request was dispatched.
     pub(crate) fn of(address: &str, status: &Status) -> Self {
         let address = address.to_owned();
         let mut cause = status.source();
@@ -116,14 +116,14 @@ impl tower::Service<Request<Body>> for Connection {
 #[derive(Default)]
 struct State {
     connection: Option<http2::SendRequest<Body>>,
-    /// Until when nothing is tried, why, and how long the pause was.
+    /// The backoff after a failed attempt: when it ends, the error, and its length.
     failed: Option<(Instant, Arc<io::Error>, Duration)>,
 }
 
-/// One connection to one address. Whoever needs it at the same time waits for the same attempt.
+/// A connection to one address. Concurrent callers share one attempt to connect.
 pub(crate) struct Link {
     net: Arc<dyn Net>,
-    /// Who is meant to answer there.
+    /// The node that is expected at the address.
     node: NodeId,
     address: String,
     origin: Uri,
@@ -135,7 +135,7 @@ pub(crate) struct Link {
 
 impl Link {
     pub(crate) fn new(net: Arc<dyn Net>, node: NodeId, address: &str) -> Self {
-        // An address that is none is found out when it is connected to; the origin only names the request's target.
+        // An invalid address fails when connecting. The origin only fills the request's URI, so a placeholder will do.
         let origin = format!("http://{address}").parse().unwrap_or_else(|_| Uri::from_static("http://peer"));
         Self {
             net,
@@ -167,8 +167,8 @@ impl Link {
         if was_busy { BULK_PING_TIMEOUT } else { Duration::from_millis(limits::PEER_PING_TIMEOUT_MS) }
     }
 
-    /// A client on the open connection; a new one where it is closed. Fails at once while the pause after a failed attempt
-    /// lasts.
+    /// Returns a client on the open connection, and reconnects if that is closed. Fails immediately during the backoff
+    /// after a failed attempt.
     pub(crate) async fn client(&self) -> Result<PeerClient<Connection>, LinkError> {
         let mut state = self.state.lock().await;
         if self.is_stale.swap(false, Ordering::Relaxed) {
@@ -222,7 +222,7 @@ impl Link {
             .await
             .map_err(io::Error::other)?;
         let address = self.address.clone();
-        // It ends with the connection, or when the last client on it is gone.
+        // This task ends when the connection closes, or its last client is dropped.
         tokio::spawn(async move {
             if let Err(error) = driver.await {
                 tracing::debug!(%address, %error, "a connection to a member has ended");

@@ -1,4 +1,5 @@
-//! A member as this node calls it: a connection for each kind of traffic, so that no bulk delays a heartbeat.
+//! The gRPC client for a member. Each kind of traffic has its own connection, so that bulk transfers don't delay
+//! heartbeats (head-of-line blocking).
 
 use std::{
     collections::BTreeMap,
@@ -32,22 +33,22 @@ use crate::base::{
     types::Member,
 };
 
-/// What a connection carries.
+/// The kind of traffic on a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Traffic {
-    /// Heartbeats, votes and hellos: small, and never late.
+    /// Heartbeats, votes and status polls, which are small and latency-sensitive.
     Control,
     /// Log entries.
     Append,
     /// Snapshots.
     Snapshot,
-    /// What is asked of the leader.
+    /// Requests that are forwarded to the leader.
     Forward,
 }
 
 struct Links {
     address: String,
-    /// The version in which the node is spoken to: until it has told what it understands, the oldest.
+    /// The protocol version to use. It is the oldest supported one until the node has reported its own.
     spoken: AtomicU8,
     control: Link,
     append: Link,
@@ -71,10 +72,10 @@ impl Links {
     }
 }
 
-/// The connections to all nodes that this one has to do with.
+/// The connection pool for all peers.
 pub(crate) struct PeerConnections {
     net: Arc<dyn Net>,
-    /// Where members are, whatever is said elsewhere.
+    /// Addresses from the command line, which override all others.
     known: BTreeMap<NodeId, Addresses>,
     /// The members' current addresses. They override the caller's, which may be from an older membership.
     routes: Mutex<BTreeMap<NodeId, Member>>,
@@ -104,7 +105,8 @@ impl PeerConnections {
         Self::new(Arc::clone(&self.net), BTreeMap::new()).member(cluster_id, from, to, address)
     }
 
-    /// The node at this address; a member, whose disk is known, where it is known to be. At another address than before, it is connected to anew.
+    /// A client for the node `to` at `address`. If `to` names a member's disk, that member's current address is used
+    /// instead. A changed address gets new connections.
     pub(crate) fn member(&self, cluster_id: ClusterId, from: End, to: End, address: &str) -> MemberClient {
         let routes = self.routes.lock();
         let route = routes.get(&to.node_id).filter(|member| member.disk_id == to.disk_id);
@@ -124,7 +126,7 @@ impl PeerConnections {
         MemberClient { links, cluster_id, from, to }
     }
 
-    /// A node has told the newest version that it understands.
+    /// Records the newest protocol version that a node supports.
     pub(crate) fn understands(&self, node: NodeId, version: u8) {
         if let Some(links) = self.links.lock().get(&node) {
             links.spoken.store(version.clamp(PEER_VERSION_MIN, PEER_VERSION), Ordering::Relaxed);
@@ -132,7 +134,7 @@ impl PeerConnections {
     }
 }
 
-/// A node as this one calls it.
+/// A client for one node, with the envelope for its messages.
 #[derive(Clone)]
 pub(crate) struct MemberClient {
     links: Arc<Links>,
@@ -141,7 +143,7 @@ pub(crate) struct MemberClient {
     pub to: End,
 }
 
-/// Calls of one question and one answer.
+/// Declares methods for unary RPCs.
 macro_rules! unary {
     ($($(#[$doc:meta])* $name:ident $traffic:ident;)*) => {
         $($(#[$doc])*
@@ -153,27 +155,27 @@ macro_rules! unary {
 
 impl MemberClient {
     unary! {
-        /// Asks for a vote.
+        /// Requests a vote.
         vote Control;
         /// Asks whether a vote would be granted.
         pre_vote Control;
-        /// Asks it to take over.
+        /// Asks the member to become the leader.
         transfer_leader Control;
-        /// Asks for a promise.
+        /// Requests or withdraws a join reservation.
         promise Control;
-        /// Asks how far it is with a snapshot.
+        /// Asks for its progress in receiving a snapshot.
         snapshot_progress Control;
         /// Forwards commands.
         propose Forward;
-        /// Asks what a read must wait for.
+        /// Asks the leader for a read index.
         barrier Forward;
-        /// Asks for an entry.
+        /// Asks the leader for a tick, a pause of claims or a confirmation of the time.
         tick Forward;
         /// Asks for a change of the membership.
         change Forward;
     }
 
-    /// Asks how it stands. Its answer comes with the ends that it gave itself.
+    /// Polls the node's status. Also returns the response's envelope, which shows who actually answered.
     pub(crate) async fn hello(&self, body: Bytes) -> Result<(Envelope, Bytes), LinkError> {
         self.timed_hello(body).await.map(|(envelope, body, _)| (envelope, body))
     }
@@ -221,7 +223,7 @@ impl MemberClient {
         self.silent()
     }
 
-    /// Asks where the transfer of a snapshot continues.
+    /// Offers a snapshot. The response is the offset at which to resume the transfer.
     pub(crate) async fn offer_snapshot(&self, body: Bytes) -> Result<Bytes, LinkError> {
         let mut client = self.client(Traffic::Snapshot).await?;
         let at_most = Duration::from_millis(limits::PEER_SNAPSHOT_IDLE_MS);
@@ -231,8 +233,8 @@ impl MemberClient {
         }
     }
 
-    /// Sends the parts of a snapshot. Returns once it is installed there, however long that takes; a connection that dies
-    /// meanwhile is noticed by its signs of life.
+    /// Streams a snapshot, and returns once the member has installed it. There is no timeout, because keepalive pings
+    /// detect a dead connection.
     pub(crate) async fn snapshot(&self, parts: impl Stream<Item = Bytes> + Send + 'static) -> Result<Bytes, LinkError> {
         let this = self.clone();
         let frames = parts.map(move |body| this.stream_frame(Traffic::Snapshot, body));
@@ -269,7 +271,7 @@ impl MemberClient {
         frame(self.links.spoken.load(Ordering::Relaxed), self.cluster_id, self.from, self.to, body)
     }
 
-    /// The body of an answer, which must come from whom it was asked of.
+    /// Returns a response's body, after checking that it came from the intended node.
     pub(crate) fn body(&self, answer: &Frame) -> Result<Bytes, LinkError> {
         let envelope = Envelope::decode(&answer.envelope).map_err(|error| self.unreadable(&error))?;
         if envelope.from.node_id != self.to.node_id {
@@ -280,7 +282,7 @@ impl MemberClient {
         Ok(answer.body.clone())
     }
 
-    /// What a status tells about the call.
+    /// Converts a gRPC error status.
     pub(crate) fn failed(&self, status: &Status) -> LinkError {
         // The receiver rejected the envelope: it is another node, disk or cluster than expected.
         if status.code() == tonic::Code::FailedPrecondition {
@@ -289,12 +291,12 @@ impl MemberClient {
         LinkError::of(&self.links.address, status)
     }
 
-    /// It has not answered in time.
+    /// The error for a timeout.
     pub(crate) fn silent(&self) -> LinkError {
         LinkError::Broken { address: self.links.address.clone(), reason: "the request timed out".to_owned() }
     }
 
-    /// Its answer can't be read.
+    /// The error for a response that can't be decoded.
     pub(crate) fn unreadable(&self, error: &LogCodecError) -> LinkError {
         LinkError::Broken { address: self.links.address.clone(), reason: error.to_string() }
     }

@@ -1,11 +1,11 @@
-//! The way between the nodes of a cluster: a service of its own on a port of its own.
+//! The peer protocol: a gRPC service between the nodes of a cluster, on its own port.
 //!
-//! [`link`] one connection to a member, kept and renewed · [`member`] a member as this node calls it, over a connection for
-//! each kind of traffic.
+//! [`link`] manages one connection. [`member`] is the client for one member, with a connection for each kind of
+//! traffic.
 //!
-//! Every message says in an envelope which cluster, nodes and disks it is between. What doesn't fit is refused before the
-//! consensus core sees any of it: a node that was given another's address, came back with another disk, or belongs to an
-//! earlier life of the cluster is a stranger.
+//! Every message has an envelope that names its cluster, and the nodes and disks at both ends. A mismatch is rejected
+//! before Raft sees the message. That keeps out a node that has taken over another's address, has restarted with
+//! another disk, or belongs to the cluster from before a restore.
 
 pub(crate) mod link;
 pub(crate) mod member;
@@ -27,13 +27,13 @@ pub(crate) mod generated {
 
 pub(crate) use generated::Frame;
 
-/// A message on its way, in a version that both ends understand.
+/// Wraps `body` in an envelope. Both ends must support `version`.
 pub(crate) fn frame(version: u8, cluster_id: ClusterId, from: End, to: End, body: Bytes) -> Frame {
     let envelope = Envelope { version, cluster_id, from, to };
     Frame { envelope: envelope.encode(), body }
 }
 
-/// Why a message can't be read.
+/// The status for a message that can't be decoded.
 pub(crate) fn unreadable(error: &LogCodecError) -> Status {
     Status::invalid_argument(error.to_string())
 }

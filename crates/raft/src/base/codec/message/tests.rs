@@ -141,7 +141,7 @@ fn samples() -> Vec<(&'static str, Bytes)> {
 }
 
 #[test]
-fn what_is_sent_is_the_committed_golden_bytes() {
+fn messages_match_the_golden_bytes() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(GOLDEN);
     let written: String = samples().iter().map(|(name, bytes)| format!("{name}: {}\n", hex(bytes))).collect();
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
@@ -151,7 +151,7 @@ fn what_is_sent_is_the_committed_golden_bytes() {
 }
 
 #[test]
-fn what_is_sent_is_read_as_it_was_meant() {
+fn messages_round_trip() {
     let samples = samples();
     let bytes = |name: &str| samples.iter().find(|(sample, _)| *sample == name).unwrap().1.clone();
     assert_eq!(Envelope::decode(&bytes("envelope")).unwrap(), envelope());
@@ -198,7 +198,7 @@ fn the_envelope_in_the_document_decodes() {
     assert_eq!(Envelope::decode(&bytes).unwrap(), envelope());
 }
 
-/// What a newer release appends to what is said of itself is passed over: an older node goes on understanding it.
+/// An older node ignores fields that a newer release appends, so a rolling upgrade works.
 #[test]
 fn a_longer_hello_and_a_longer_envelope_are_still_read() {
     let longer = |bytes: Bytes| [&bytes[..], &[9, 9, 9]].concat();
@@ -207,7 +207,7 @@ fn a_longer_hello_and_a_longer_envelope_are_still_read() {
 }
 
 #[test]
-fn a_promise_with_a_flipped_bit_is_no_promise() {
+fn a_promise_with_a_flipped_bit_is_rejected() {
     let whole = promise().encode();
     for bit in 0..whole.len() * 8 {
         let mut flipped = whole.to_vec();
@@ -217,7 +217,7 @@ fn a_promise_with_a_flipped_bit_is_no_promise() {
 }
 
 #[test]
-fn what_was_acknowledged_only_grows() {
+fn acknowledged_votes_and_log_ids_never_decrease() {
     let mut acknowledged = Acknowledged::default();
     assert!(acknowledged.raise(Some(vote(false)), Some(id(5))));
     assert!(!acknowledged.raise(Some(vote(false)), Some(id(4))));
@@ -225,7 +225,7 @@ fn what_was_acknowledged_only_grows() {
     assert_eq!(acknowledged, Acknowledged { vote: Some(vote(true)), log: Some(id(5)) });
 }
 
-/// Decodes bytes as every message; whether they are one.
+/// Tries every decoder on `bytes`, and returns whether any accepted them.
 fn decode_all(bytes: &Bytes) -> bool {
     let all = [
         Envelope::decode(bytes).is_ok(),
@@ -257,7 +257,7 @@ fn fuzz_peer_messages() {
 }
 
 #[test]
-fn cut_messages_never_panic() {
+fn truncated_messages_never_panic() {
     for (_, bytes) in samples() {
         for cut in 0..bytes.len() {
             decode_all(&bytes.slice(..cut));
@@ -282,18 +282,18 @@ proptest! {
 }
 
 #[test]
-fn a_hello_tells_of_room_behind_what_older_releases_tell() {
+fn disk_space_and_keys_follow_the_older_fields_of_a_hello() {
     let full = Hello { disk_free_bytes: 7, disk_is_full: true, ..hello() };
     assert_eq!(Hello::decode(&full.encode()).unwrap(), full);
     let told = Hello { cluster_time: Time(5), admin_addr: "n1:7173".into(), ..hello() };
     assert_eq!(Hello::decode(&told.encode()).unwrap(), told);
     let both = Hello { disk_free_bytes: 7, ..told.clone() };
     assert_eq!(Hello::decode(&both.encode()).unwrap(), both);
-    assert!(both.encode().starts_with(&told.encode()), "who doesn't read it finds everything where it was");
+    assert!(both.encode().starts_with(&told.encode()), "the older fields keep their offsets");
     let keys = vec![OuterKey { id: 1, check: [7; 8] }, OuterKey { id: 9, check: [8; 8] }];
     let keyed = Hello { keys, position: Position(77), erased: Position(66), ..both.clone() };
     assert_eq!(Hello::decode(&keyed.encode()).unwrap(), keyed);
-    assert!(keyed.encode().starts_with(&both.encode()), "and so with keys");
+    assert!(keyed.encode().starts_with(&both.encode()), "the keys are appended too");
     let keyless = Hello { position: Position(77), ..hello() };
     assert_eq!(Hello::decode(&keyless.encode()).unwrap(), keyless);
 }

@@ -1,4 +1,4 @@
-//! Who is served when, by counts alone: nothing here takes time.
+//! Tests of the scheduling order. They use only counts, and no clocks.
 
 use std::{cell::RefCell, rc::Rc};
 
@@ -13,7 +13,7 @@ const BOUNDS: Bounds = Bounds {
     tenant_messages: 6,
 };
 
-/// A command of a tenant: its number in the tenant's line.
+/// A command: its tenant, and its sequence number within that tenant.
 type Item = (Tenant, usize);
 
 fn tenant(name: &str) -> Tenant {
@@ -43,7 +43,7 @@ impl Lines {
         Self { fair: Rc::new(FairQueue::new(BOUNDS).into()), joined: HashMap::new() }
     }
 
-    /// Joins so many of these sizes; answers how many were let in.
+    /// Queues `count` commands of `bytes` each, and returns how many were accepted.
     fn join(&mut self, name: &str, count: usize, bytes: usize) -> usize {
         let mut let_in = 0;
         for _ in 0..count {
@@ -86,7 +86,7 @@ fn one_tenant_alone_is_a_plain_queue() {
 }
 
 #[test]
-fn whoever_comes_behind_a_flood_is_in_the_next_batch() {
+fn a_command_queued_behind_a_flood_is_in_the_next_batch() {
     let mut lines = Lines::new();
     lines.join("flood", 400, 50);
     let flying: Vec<_> = (0..2).map(|_| lines.take(Log)).collect();
@@ -134,22 +134,22 @@ fn order_within_a_tenant_is_kept_whatever_the_others_do() {
 }
 
 #[test]
-fn a_line_has_at_most_half_in_flight_while_another_waits() {
+fn a_tenant_has_at_most_half_the_window_while_another_waits() {
     let mut lines = Lines::new();
     lines.join("flood", 400, 10);
-    // Alone it may have all of it.
+    // A tenant that is alone may use the whole window.
     let mut flying: Vec<InFlight> = (0..2).map(|_| lines.take(Log).1).collect();
     assert_eq!(lines.fair.borrow().tenants[&key("flood")].in_flight.commands, 40);
-    // It has half of the commands: whoever else waits is served alone.
+    // It has half the window, so the other tenant is served alone.
     lines.join("quiet", 3, 10);
     let (taken, shares) = lines.take(Log);
     assert_eq!((of("quiet", &taken), of("flood", &taken)), (vec![0, 1, 2], vec![]));
     flying.push(shares);
-    // Nobody else waits: it goes on.
+    // No other tenant is waiting, so it continues.
     let (taken, shares) = lines.take(Log);
     assert_eq!(of("flood", &taken).len(), 20);
     drop(shares);
-    // What has landed counts no more.
+    // Released batches don't count.
     flying.clear();
     lines.join("quiet", 1, 10);
     let (taken, _shares) = lines.take(Log);
@@ -157,7 +157,7 @@ fn a_line_has_at_most_half_in_flight_while_another_waits() {
 }
 
 #[test]
-fn half_counts_in_bytes_too() {
+fn half_the_window_is_also_measured_in_bytes() {
     let mut lines = Lines::new();
     lines.join("flood", 40, 1000);
     let _flying: Vec<_> = (0..2).map(|_| lines.take(Log)).collect();
@@ -166,7 +166,7 @@ fn half_counts_in_bytes_too() {
 }
 
 #[test]
-fn all_over_their_half_wait_for_nobody() {
+fn tenants_that_all_exceed_half_the_window_still_make_progress() {
     let mut lines = Lines::new();
     let joined = lines.join("a", 8, 5000) + lines.join("b", 6, 5000);
     assert_eq!(joined, 14);
@@ -181,18 +181,18 @@ fn all_over_their_half_wait_for_nobody() {
 }
 
 #[test]
-fn no_line_takes_the_room_of_those_to_come() {
+fn a_queue_leaves_capacity_for_later_tenants() {
     let mut lines = Lines::new();
     assert_eq!(lines.join("a", 2000, 1), BOUNDS.queued.commands / 2);
     assert!(lines.join("b", 2000, 1).abs_diff(BOUNDS.queued.commands / 4) <= 1);
     for name in ["c", "d", "e", "f"] {
         assert!(lines.join(name, 5, 1) >= 2, "{name}");
     }
-    // By bytes as by commands.
+    // The same limit applies to bytes.
     let mut lines = Lines::new();
     assert_eq!(lines.join("a", 200, 1000), 50);
     assert_eq!(lines.join("b", 200, 1000), 25);
-    // A single one passes an empty room, however large.
+    // An empty queue accepts one command, however large.
     let mut lines = Lines::new();
     assert_eq!(lines.join("a", 2, 1_000_000), 1);
     assert_eq!(lines.join("b", 1, 1), 0, "and then it is full");
@@ -216,11 +216,11 @@ fn a_heavy_tenant_is_forwarded_alone_and_leaves_messages_to_others() {
     flying.push(lines.take(Forward).1);
     lines.join("quiet", 1, 10);
     let (taken, _shares) = lines.take(Forward);
-    assert_eq!(of("quiet", &taken), [1], "the other has half of the batches");
+    assert_eq!(of("quiet", &taken), [1], "the flood has half of its allowed messages");
 }
 
 #[test]
-fn what_was_withdrawn_costs_its_tenant_nothing() {
+fn withdrawn_commands_are_not_charged_to_their_tenant() {
     let mut lines = Lines::new();
     lines.join("a", 10, 50);
     let usage = lines.fair.borrow_mut().take(Log, |_| false);
@@ -228,7 +228,7 @@ fn what_was_withdrawn_costs_its_tenant_nothing() {
 }
 
 #[test]
-fn lines_that_nobody_needs_are_dropped_and_turns_kept() {
+fn idle_queues_are_dropped_and_the_round_robin_keeps_its_order() {
     let mut lines = Lines::new();
     for number in 0..4 {
         lines.join(&format!("gone-{number}"), 1, 10);
@@ -243,12 +243,12 @@ fn lines_that_nobody_needs_are_dropped_and_turns_kept() {
         seen.extend(lines.take(Log).0.into_iter().map(|item| item.0.as_str().to_owned()));
     }
     let first: Vec<_> = seen.iter().take(3).map(String::as_str).collect();
-    assert_eq!(first, ["here-0", "here-1", "here-2"], "who came first is served first");
+    assert_eq!(first, ["here-0", "here-1", "here-2"], "tenants are served in order of arrival");
 }
 
 #[test]
-fn few_commands_wait_for_many_in_flight_but_never_for_another_tenants() {
-    // What joins behind ten commands of `busy`: whose, how many, of which size.
+fn a_small_batch_waits_only_for_its_own_tenants_commands_in_flight() {
+    // With ten commands of `busy` in flight, queue this tenant's commands, by number and size.
     for (name, count, bytes, is_worth) in
         [("busy", 9, 10, false), ("busy", 10, 10, true), ("busy", 1, BOUNDS.enough_bytes, true), ("quiet", 1, 10, true)]
     {
