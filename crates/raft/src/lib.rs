@@ -295,7 +295,7 @@ impl Consensus {
     /// Waits for a leader, and checks that these commands may be proposed.
     async fn led_for(&self, commands: &[Arc<Logged>]) -> Result<Arc<Running>, Refusal> {
         let running = self.running()?;
-        running.proposals.judge_level(commands)?;
+        running.proposals.check_feature_level(commands)?;
         has_leader(&running).await?;
         if commands.iter().any(|command| command.concerns_effect()) {
             self.gate().check_active(running.identity.cluster_id)?;

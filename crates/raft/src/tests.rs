@@ -263,7 +263,7 @@ async fn a_restart_continues_with_a_new_log_that_failed_to_open() {
     let (disk, engines) = (FaultDisk::new(), Arc::new(MemoryEngines::default()));
     let consensus = start(&disk, &engines).await.unwrap();
     let node = Node { disk, engines, consensus };
-    let said = last_words();
+    let said = fatal_errors();
     // The first listing checks whether a log exists, and the second opens the new one.
     node.disk.fail_on(Call::List, "wal", 1, Failure::Eio);
     assert!(node.form().await.is_err());
@@ -457,7 +457,7 @@ async fn another_nodes_directory_is_refused() {
 }
 
 /// Replaces the exit on fatal errors with a hook, and returns the list of their reasons.
-fn last_words() -> Arc<Mutex<Vec<String>>> {
+fn fatal_errors() -> Arc<Mutex<Vec<String>>> {
     let said = Arc::new(Mutex::new(Vec::new()));
     let heard = Arc::clone(&said);
     fatal::set_hook(Arc::new(move |reason| heard.lock().push(reason.to_owned())));
@@ -468,7 +468,7 @@ fn last_words() -> Arc<Mutex<Vec<String>>> {
 async fn a_failed_sync_of_the_log_ends_the_node() {
     let node = Node::new().await;
     node.consensus.propose(open_tenant()).await.unwrap();
-    let said = last_words();
+    let said = fatal_errors();
     node.disk.fail_on(Call::Sync, "wal", 0, Failure::Eio);
     let refused = node.consensus.propose(claim(1)).await.unwrap_err();
     assert_eq!(refused.code, Code::ResultUnknown, "the entry may still be in the log after a restart");
@@ -478,7 +478,7 @@ async fn a_failed_sync_of_the_log_ends_the_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_sync_of_a_seal_ends_the_node_although_nobody_waits_for_it() {
     let node = Node::new().await;
-    let said = last_words();
+    let said = fatal_errors();
     // The entry's sync succeeds, and the seal after it fails. If an earlier seal is synced first, the entry's sync
     // fails instead.
     node.disk.fail_on(Call::Sync, "wal", 1, Failure::Eio);
@@ -491,7 +491,7 @@ async fn a_failed_sync_of_a_seal_ends_the_node_although_nobody_waits_for_it() {
 async fn an_abandoned_node_writes_nothing_and_does_not_end_the_process() {
     let node = Node::new().await;
     node.consensus.propose(open_tenant()).await.unwrap();
-    let said = last_words();
+    let said = fatal_errors();
     node.consensus.abandon();
     let wal = node.consensus.shared.running.load_full().unwrap().wal.clone();
     assert!(
@@ -506,10 +506,10 @@ async fn an_abandoned_node_writes_nothing_and_does_not_end_the_process() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_write_of_a_peer_mark_ends_the_node() {
     let node = Node::new().await;
-    let said = last_words();
+    let said = fatal_errors();
     let shared = &node.consensus.shared;
     let tracker = peer_tracker::PeerTracker::new(Arc::clone(&shared.options.clock));
-    let peer = codec::message::End { node_id: 2, disk_id: semel_core::id::DiskId([2; 16]) };
+    let peer = codec::message::Endpoint { node_id: 2, disk_id: semel_core::id::DiskId([2; 16]) };
     tracker.acknowledged(peer, None, Some(types::log_id(1, 1, 1)));
     node.disk.fail_on(Call::Write, "wal", 0, Failure::Eio);
     tracker.write_marks(&shared.running.load_full().unwrap().wal, |_| true);
@@ -519,7 +519,7 @@ async fn a_failed_write_of_a_peer_mark_ends_the_node() {
 /// A program that embeds a node may drop its runtime. That is not a fatal error, whichever task is dropped first.
 #[test]
 fn dropping_the_runtime_does_not_end_the_process() {
-    let said = last_words();
+    let said = fatal_errors();
     for _ in 0..40 {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         // Keep a reference to the node, as a request in flight would.

@@ -13,7 +13,7 @@ use semel_core::id::{DiskId, NodeId};
 use semel_storage::wal::PeerMark;
 
 use crate::base::{
-    codec::message::{Acknowledged, End},
+    codec::message::{Acknowledged, Endpoint},
     types::{LeaderId, LogEntry, LogId, Member, Membership, Payload, Proposal, StoredMembership, Vote, log_id},
 };
 
@@ -342,7 +342,7 @@ impl<'a> Reader<'a> {
 }
 
 /// Encodes what a node has acknowledged as a peer mark, the record in which the write-ahead log stores it.
-pub(crate) fn mark(End { node_id, disk_id }: End, acknowledged: Acknowledged) -> PeerMark {
+pub(crate) fn mark(Endpoint { node_id, disk_id }: Endpoint, acknowledged: Acknowledged) -> PeerMark {
     let log = acknowledged.log.map(|id| (id.index, id.leader_id.term));
     PeerMark { node_id, disk_id, vote: acknowledged.encode(), log }
 }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     base::{
-        codec::message::{End, Founder, Hello},
+        codec::message::{Endpoint, Founder, Hello},
         types::{Member, StoredMembership},
     },
     cluster::{
@@ -101,11 +101,12 @@ impl Shared {
             .membership()
             .get_node(node_id)
             .ok_or_else(|| wrong_state(format!("node {node_id} is not a member")))?;
-        let to = End { node_id: *node_id, disk_id: member.disk_id };
+        let to = Endpoint { node_id: *node_id, disk_id: member.disk_id };
         let (cluster_id, from, hello) = self.hello(*node_id);
         // Leave out the disk id. Otherwise a node of another cluster would conclude that this cluster lists it as a
         // member.
-        let client = self.peers.book.probe(cluster_id, from, End { node_id: *node_id, ..End::default() }, peer_addr);
+        let client =
+            self.peers.book.probe(cluster_id, from, Endpoint { node_id: *node_id, ..Endpoint::default() }, peer_addr);
         match client.hello(hello.encode()).await {
             Ok((envelope, _)) if envelope.cluster_id == cluster_id && envelope.from == to => Ok(()),
             Ok(_) => Err(wrong_state(format!(
@@ -122,7 +123,7 @@ impl Shared {
         }
         let (cluster_id, from, hello) = self.hello(node_id);
         let client =
-            self.peers.book.member(cluster_id, from, End { node_id, disk_id: member.disk_id }, &member.peer_addr);
+            self.peers.book.member(cluster_id, from, Endpoint { node_id, disk_id: member.disk_id }, &member.peer_addr);
         if let Err(error) = client.hello(Hello { moved: moved.to_vec(), ..hello }.encode()).await {
             tracing::debug!(node_id, %error, "could not send the new addresses to a member");
         }

@@ -14,7 +14,7 @@ use semel_records::{
 };
 
 use crate::{
-    base::{codec::message::Asked, gate::Gate},
+    base::{codec::message::LeaderRequest, gate::Gate},
     cluster::shared::Consensus,
     pipeline::propose::wrong_state,
 };
@@ -90,7 +90,7 @@ impl Consensus {
         self.require_level().await?;
         let running = self.running()?;
         let timeout = running.proposals.timeout;
-        match running.forward.ask(&Asked::PauseClaims, timeout, true).await? {
+        match running.forward.ask(&LeaderRequest::PauseClaims, timeout, true).await? {
             Some((index, _)) => running.forward.applied_here(index, timeout).await,
             None => running.proposals.pause_claims().await,
         }

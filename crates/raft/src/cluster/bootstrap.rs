@@ -30,7 +30,7 @@ use tonic::Status;
 use crate::{
     base::{
         blocking::blocking,
-        codec::message::{AskPromise, End, Founder, Hello, NodeState, Promise, PromiseAnswer},
+        codec::message::{AskPromise, Endpoint, Founder, Hello, NodeState, Promise, PromiseAnswer},
         error::{FormError, StartError},
         types::{Member, StoredMembership},
     },
@@ -257,7 +257,7 @@ pub(crate) enum Adopted {
 impl Shared {
     fn to_founder(&self, founder: &Founder) -> MemberClient {
         let (cluster_id, from) = self.ends();
-        let to = End { node_id: founder.node_id, disk_id: DiskId::default() };
+        let to = Endpoint { node_id: founder.node_id, disk_id: DiskId::default() };
         self.peers.book.member(cluster_id, from, to, &founder.peer_addr)
     }
 

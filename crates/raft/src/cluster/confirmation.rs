@@ -3,7 +3,7 @@
 
 use semel_core::{id::Time, json::Json, refusal::Refusal};
 
-use crate::{base::codec::message::Asked, cluster::shared::Consensus, pipeline::leadership::time_unconfirmed};
+use crate::{base::codec::message::LeaderRequest, cluster::shared::Consensus, pipeline::leadership::time_unconfirmed};
 
 impl Consensus {
     /// Refuses while this node leads and the time waits for a confirmation. Followers learn that from a read barrier.
@@ -16,7 +16,7 @@ impl Consensus {
     pub async fn confirm_time(&self, time: Time, actor: &str) -> Result<Time, Refusal> {
         let running = self.running()?;
         let timeout = running.proposals.timeout;
-        match running.forward.ask(&Asked::ConfirmTime { time, actor: actor.to_owned() }, timeout, true).await? {
+        match running.forward.ask(&LeaderRequest::ConfirmTime { time, actor: actor.to_owned() }, timeout, true).await? {
             Some((index, _)) => running.forward.applied_here(index, timeout).await?,
             None => running.proposals.confirm_time(time, actor).await?,
         }

@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use crate::{
     base::{
         blocking::blocking,
-        codec::message::{Asked, Change, End, Hello, NodeState, Promise, Reached, Told},
+        codec::message::{Change, Endpoint, Hello, LeaderRequest, LeaderResponse, NodeState, Promise, Reached},
         error::StartError,
         types::{Member, StoredMembership},
     },
@@ -208,7 +208,7 @@ impl Shared {
     /// node, or all zeros if it lists none (Q3).
     pub(crate) async fn put_aside_for(&self, cluster_id: ClusterId, known: DiskId) -> Result<(), String> {
         let _alone = self.forming.lock().await;
-        let (own_cluster, End { node_id, disk_id }) = self.ends();
+        let (own_cluster, Endpoint { node_id, disk_id }) = self.ends();
         let stands = matches!(self.state(), NodeState::Active | NodeState::Rejoining) && own_cluster == cluster_id;
         if stands && known == DiskId::default() {
             // The request is stale: its sender saw the old disk leave the membership, but not this one join.
@@ -278,10 +278,10 @@ impl Shared {
     /// Asks the leader to readmit this node under its new disk id.
     async fn ask_to_be_healed(&self, promise: &Promise) {
         let Some(old) = promise.healing else { return };
-        let from = End { node_id: promise.node_id, disk_id: promise.disk_id };
+        let from = Endpoint { node_id: promise.node_id, disk_id: promise.disk_id };
         let mut asked = None;
         for member in promise.known.iter().filter(|member| member.node_id != promise.node_id) {
-            let unknown = End { node_id: member.node_id, disk_id: DiskId::default() };
+            let unknown = Endpoint { node_id: member.node_id, disk_id: DiskId::default() };
             let ask = self.peers.book.member(promise.cluster_id, from, unknown, &member.peer_addr);
             let (_, _, hello) = self.hello(member.node_id);
             let Ok((envelope, body)) = ask.hello(hello.encode()).await else { continue };
@@ -291,7 +291,7 @@ impl Shared {
             // Use the member's view of the leader, which may have joined after this node last saved the members.
             let leader = hello.leader.and_then(|id| Some((id, hello.membership.membership().get_node(&id)?)));
             let Some((node_id, Member { peer_addr, disk_id, .. })) = leader else { continue };
-            let to = End { node_id, disk_id: *disk_id };
+            let to = Endpoint { node_id, disk_id: *disk_id };
             if asked.replace(to) == Some(to) {
                 continue;
             }
@@ -305,15 +305,15 @@ impl Shared {
                 continue;
             };
             let change = Change::Heal { node_id: promise.node_id, old, new: promise.disk_id, addresses };
-            let asked = Asked::Change { change, actor: format!("node:{}", promise.node_id) };
+            let asked = LeaderRequest::Change { change, actor: format!("node:{}", promise.node_id) };
             let told = leader.change(asked.encode(at_most), at_most).await;
             let is_replaced = own.is_some_and(|own| ![old, promise.disk_id].contains(&own.disk_id));
-            match told.map(|told| Told::<Reached>::decode(&told)) {
-                Ok(Ok(Told::Done(_))) => return self.healed(promise).await,
-                Ok(Ok(Told::Refused(refusal))) if is_replaced && refusal.code == Code::WrongState => {
+            match told.map(|told| LeaderResponse::<Reached>::decode(&told)) {
+                Ok(Ok(LeaderResponse::Done(_))) => return self.healed(promise).await,
+                Ok(Ok(LeaderResponse::Refused(refusal))) if is_replaced && refusal.code == Code::WrongState => {
                     return self.give_up_healing(promise).await;
                 }
-                Ok(Ok(Told::Refused(refusal))) => {
+                Ok(Ok(LeaderResponse::Refused(refusal))) => {
                     tracing::warn!(%refusal, "this node cannot be rebuilt yet; will retry")
                 }
                 Ok(told) => tracing::debug!(?told, "this node cannot be rebuilt yet; will retry"),

@@ -41,7 +41,7 @@ pub(crate) async fn watch(shared: Weak<Shared>) {
         if is_full
             && running.leadership.role().leading.is_some()
             && now >= next_try
-            && running.handover.hand_over_for_room().await
+            && running.handover.hand_over_on_full_disk().await
         {
             next_try = now + Duration::from_millis(limits::SPACE_AGAIN_MS);
         }

@@ -8,7 +8,7 @@ use semel_core::{id::NodeId, limits};
 use semel_storage::progress::{Jobs, Progress, Step};
 
 use crate::{
-    base::codec::{message::End, transfer::decode_progress},
+    base::codec::{message::Endpoint, transfer::decode_progress},
     cluster::{
         shared::Consensus,
         status::{MemberStatus, MembershipState, Status},
@@ -41,8 +41,8 @@ async fn catch_up(consensus: &Consensus, status: &Status, member: &MemberStatus)
     } else {
         let applied = member.told.as_ref().filter(|told| told.is_reachable)?.applied;
         if applied < status.purged || (is_learner && applied.is_none()) {
-            let from = End { node_id: identity.node_id, disk_id: identity.disk_id };
-            let to = End { node_id: member.node_id, disk_id: member.member.disk_id };
+            let from = Endpoint { node_id: identity.node_id, disk_id: identity.disk_id };
+            let to = Endpoint { node_id: member.node_id, disk_id: member.member.disk_id };
             let client = consensus.shared.peers.book.member(identity.cluster_id, from, to, &member.member.peer_addr);
             return decode_progress(&client.snapshot_progress(Bytes::new(), MEMBER_TIMEOUT).await.ok()?);
         }

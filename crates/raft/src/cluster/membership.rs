@@ -13,7 +13,7 @@ use semel_runtime::settings::Addresses;
 use tokio::time::Instant;
 
 use crate::{
-    base::codec::message::{Asked, Change},
+    base::codec::message::{Change, LeaderRequest},
     cluster::shared::Consensus,
 };
 
@@ -73,7 +73,7 @@ impl Consensus {
     async fn change(&self, change: Change, by: &str, at_most: Duration) -> Result<(), Refusal> {
         let until = Instant::now() + at_most;
         let running = self.running()?;
-        let asked = Asked::Change { change: change.clone(), actor: by.to_owned() };
+        let asked = LeaderRequest::Change { change: change.clone(), actor: by.to_owned() };
         loop {
             let left = until.saturating_duration_since(Instant::now());
             if running.forward.ask(&asked, left, true).await?.is_some() {

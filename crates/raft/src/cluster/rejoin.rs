@@ -31,7 +31,7 @@ use crate::{
         blocking::blocking,
         codec::{
             self,
-            message::{Acknowledged, End, Founder, Hello, NodeState, Promise},
+            message::{Acknowledged, Endpoint, Founder, Hello, NodeState, Promise},
         },
         error::StartError,
         types::{LogId, Member, Payload, StoredMembership},
@@ -241,7 +241,7 @@ impl Shared {
     pub(crate) async fn run_rejoin_check(self: Arc<Self>, opened: Opened) {
         let mut stopped = self.stopped.subscribe();
         tokio::select! {
-            () = self.vouched(&opened) => {}
+            () = self.wait_for_verdict(&opened) => {}
             // A dropped sender also counts as a stop.
             _ = stopped.wait_for(|stopped| *stopped) => {}
         }
@@ -302,7 +302,7 @@ impl Shared {
         }
     }
 
-    async fn vouched(&self, opened: &Opened) {
+    async fn wait_for_verdict(&self, opened: &Opened) {
         let mut said = BTreeMap::new();
         let mut say = Instant::now() + Duration::from_millis(limits::HELLO_FRESH_MS);
         let mut unapplied_commit = self.peers.history.last();
@@ -318,7 +318,7 @@ impl Shared {
             let missing: Vec<_> = voters.iter().filter(is_missing).collect();
             // Ignore members whose log has diverged. They can neither confirm nor reject this one.
             said.retain(|&node_id, said| {
-                !is_ours(said) || !self.peers.diverges(End { node_id, disk_id: said.disk_id }, &said.hello)
+                !is_ours(said) || !self.peers.diverges(Endpoint { node_id, disk_id: said.disk_id }, &said.hello)
             });
             let mut verdict = rejoining.judge(&said);
             if verdict == Verdict::Passed && self.rejoin == Rejoin::AllVoters {
@@ -392,10 +392,10 @@ impl Shared {
         let Identity { node_id, disk_id, cluster_id, .. } = identity;
         let others = members.into_iter().filter(|(node, _)| *node != node_id);
         let asked = others.map(async |(node, member)| {
-            let to = End { node_id: node, disk_id: member.disk_id };
-            let client = self.peers.book.member(cluster_id, End { node_id, disk_id }, to, &member.peer_addr);
+            let to = Endpoint { node_id: node, disk_id: member.disk_id };
+            let client = self.peers.book.member(cluster_id, Endpoint { node_id, disk_id }, to, &member.peer_addr);
             let (_, _, hello) = self.hello(node);
-            let (envelope, body) = insisting(|| client.hello(hello.encode())).await?;
+            let (envelope, body) = retry_if_broken(|| client.hello(hello.encode())).await?;
             let hello = Hello::decode(&body).ok()?;
             (envelope.from.node_id == node).then_some((
                 node,
@@ -432,7 +432,7 @@ impl Shared {
 /// Retries immediately if the connection broke, since the member is probably up. It may be the only one that knows what
 /// this disk has lost, and without it, members that were offline at the time would let the check pass. A member that is
 /// down or silent is not retried.
-async fn insisting<T, F: Future<Output = Result<T, LinkError>>>(ask: impl Fn() -> F) -> Option<T> {
+async fn retry_if_broken<T, F: Future<Output = Result<T, LinkError>>>(ask: impl Fn() -> F) -> Option<T> {
     let until = Instant::now() + Duration::from_millis(limits::PEER_ANSWER_MS);
     for _ in 0..limits::VOUCH_TRIES_MAX {
         match ask().await {

@@ -21,7 +21,7 @@ use crate::{
         blocking::blocking,
         codec::{
             self,
-            message::{End, Envelope, Extension, Hello, NodeState, PEER_VERSION},
+            message::{Endpoint, Envelope, Extension, Hello, NodeState, PEER_VERSION},
         },
         types::{StoredMembership, Vote},
     },
@@ -32,18 +32,18 @@ use crate::{
 impl Shared {
     /// This node's identity for envelopes: the cluster that it belongs to or is reserved for, and its node and disk
     /// ids.
-    pub(crate) fn ends(&self) -> (ClusterId, End) {
+    pub(crate) fn ends(&self) -> (ClusterId, Endpoint) {
         let node_id = self.options.node_id;
         if let Some(running) = &*self.running.load() {
-            return (running.identity.cluster_id, End { node_id, disk_id: running.identity.disk_id });
+            return (running.identity.cluster_id, Endpoint { node_id, disk_id: running.identity.disk_id });
         }
         let standing = self.standing.lock();
         if let Some(Rejoining { identity, .. }) = &standing.rejoining {
-            return (identity.cluster_id, End { node_id, disk_id: identity.disk_id });
+            return (identity.cluster_id, Endpoint { node_id, disk_id: identity.disk_id });
         }
         match &standing.promise {
-            Some(promise) => (promise.cluster_id, End { node_id, disk_id: promise.disk_id }),
-            None => (ClusterId::default(), End { node_id, ..End::default() }),
+            Some(promise) => (promise.cluster_id, Endpoint { node_id, disk_id: promise.disk_id }),
+            None => (ClusterId::default(), Endpoint { node_id, ..Endpoint::default() }),
         }
     }
 
@@ -56,7 +56,7 @@ impl Shared {
     }
 
     /// Builds this node's status message for the node `to`.
-    pub(crate) fn hello(&self, to: NodeId) -> (ClusterId, End, Hello) {
+    pub(crate) fn hello(&self, to: NodeId) -> (ClusterId, Endpoint, Hello) {
         let (cluster_id, from) = self.ends();
         let mut hello = Hello {
             state: self.state(),

@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use crate::{
-    base::codec::message::Asked,
+    base::codec::message::LeaderRequest,
     pipeline::{forward::Forward, leadership::Lead, propose::unavailable, read_index},
 };
 
@@ -158,7 +158,7 @@ async fn pass_here(forward: &Forward, at_most: Duration) -> Result<u64, Refusal>
 
 async fn pass_there(forward: &Forward, at_most: Duration) -> Result<u64, Refusal> {
     let until = Instant::now() + at_most;
-    let Some((index, now)) = forward.ask(&Asked::Barrier, at_most, true).await? else {
+    let Some((index, now)) = forward.ask(&LeaderRequest::Barrier, at_most, true).await? else {
         return Err(unavailable("this node has only just become the leader; retry"));
     };
     forward.applied_here(index, until.saturating_duration_since(Instant::now())).await?;

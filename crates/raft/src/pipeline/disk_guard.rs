@@ -50,7 +50,7 @@ pub struct DiskSpace {
 }
 
 /// Whether a command is refused on a full disk. The others are needed to keep the cluster running.
-fn is_of_client(command: &Logged) -> bool {
+fn is_client_command(command: &Logged) -> bool {
     let Some(command) = command.admin_command() else { return true };
     // `Resealed` is no client's command, but it can wait, and it uses space.
     match command {
@@ -97,7 +97,7 @@ fn is_of_client(command: &Logged) -> bool {
     }
 }
 
-pub(crate) fn is_told_full(tracker: &PeerTracker, node: NodeId) -> bool {
+pub(crate) fn reports_full_disk(tracker: &PeerTracker, node: NodeId) -> bool {
     let within = Duration::from_millis(limits::HELLO_FRESH_MS);
     tracker.is_reachable(node, within) && tracker.heard(node).is_some_and(|heard| heard.hello.disk_is_full)
 }
@@ -146,7 +146,7 @@ impl DiskGuard {
     /// Whether [`Self::refusal`] applies to this command. Once the log has no space left at all, it applies to every
     /// one.
     pub(crate) fn refuses(&self, command: &Logged) -> bool {
-        is_of_client(command) || !self.takes(0)
+        is_client_command(command) || !self.takes(0)
     }
 
     /// Whether `bytes` of entries fit in the log's preallocated space, and the store has memory to apply them.
@@ -170,9 +170,9 @@ impl DiskGuard {
         let membership = metrics.borrow_watched().membership_config.clone();
         let within = Duration::from_millis(limits::HELLO_FRESH_MS);
         let lacks = |voters: &std::collections::BTreeSet<NodeId>| {
-            let is_full = |node: &NodeId| *node != self.node_id && is_told_full(tracker, *node);
+            let is_full = |node: &NodeId| *node != self.node_id && reports_full_disk(tracker, *node);
             let has_room = |node: &NodeId| {
-                *node == self.node_id || (tracker.is_reachable(*node, within) && !is_told_full(tracker, *node))
+                *node == self.node_id || (tracker.is_reachable(*node, within) && !reports_full_disk(tracker, *node))
             };
             voters.iter().any(is_full) && voters.iter().filter(|node| has_room(node)).count() <= voters.len() / 2
         };

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use crate::{
     base::{
-        codec::message::{Asked, End, Reached, Told, encode_propose},
+        codec::message::{Endpoint, LeaderRequest, LeaderResponse, Reached, encode_propose},
         types::Member,
     },
     pipeline::{
@@ -65,8 +65,8 @@ impl Forward {
     /// A client for this member.
     pub(crate) fn client(&self, node: NodeId) -> Option<MemberClient> {
         let member = self.member(node)?;
-        let from = End { node_id: self.identity.node_id, disk_id: self.identity.disk_id };
-        let to = End { node_id: node, disk_id: member.disk_id };
+        let from = Endpoint { node_id: self.identity.node_id, disk_id: self.identity.disk_id };
+        let to = Endpoint { node_id: node, disk_id: member.disk_id };
         Some(self.peers.book.member(self.identity.cluster_id, from, to, &member.peer_addr))
     }
 
@@ -126,7 +126,7 @@ impl Forward {
     /// is the leader. Unless `is_repeatable`, it retries only if the request was certainly not executed.
     pub(crate) async fn ask(
         &self,
-        asked: &Asked,
+        asked: &LeaderRequest,
         at_most: Duration,
         is_repeatable: bool,
     ) -> Result<Option<Reached>, Refusal> {
@@ -141,23 +141,23 @@ impl Forward {
             if let Some(client) = self.client(node) {
                 let (body, at_most) = (asked.encode(left(until)), left(until));
                 let told = match asked {
-                    Asked::Barrier => client.barrier(body, at_most.min(self.election_max)).await,
-                    Asked::Tick { .. } | Asked::PauseClaims | Asked::ConfirmTime { .. } => {
+                    LeaderRequest::Barrier => client.barrier(body, at_most.min(self.election_max)).await,
+                    LeaderRequest::Tick { .. } | LeaderRequest::PauseClaims | LeaderRequest::ConfirmTime { .. } => {
                         client.tick(body, at_most).await
                     }
-                    Asked::Change { .. } => client.change(body, at_most).await,
+                    LeaderRequest::Change { .. } => client.change(body, at_most).await,
                 };
-                match told.map(|told| Told::<Reached>::decode(&told)) {
-                    Ok(Ok(Told::Done(reached))) => return Ok(Some(reached)),
-                    Ok(Ok(Told::Refused(refused)))
+                match told.map(|told| LeaderResponse::<Reached>::decode(&told)) {
+                    Ok(Ok(LeaderResponse::Done(reached))) => return Ok(Some(reached)),
+                    Ok(Ok(LeaderResponse::Refused(refused)))
                         if !is_repeatable
                             || refused.code != Code::Unavailable
                             || refused.is(Obstacle::TimeUnconfirmed) =>
                     {
                         return Err(refused);
                     }
-                    Ok(Ok(Told::Refused(refused))) => refusal = refused,
-                    Ok(Ok(Told::NotLeader(_))) => {}
+                    Ok(Ok(LeaderResponse::Refused(refused))) => refusal = refused,
+                    Ok(Ok(LeaderResponse::NotLeader(_))) => {}
                     Ok(Err(error)) => {
                         tracing::warn!(node, %error, "could not decode the leader's response");
                         return Err(unknown(
@@ -190,16 +190,16 @@ impl Forward {
             };
             if let Some(client) = self.client(node) {
                 match client.propose(encode_propose(left(until), commands), left(until)).await {
-                    Ok(told) => match Told::<(u64, Answers)>::decode(&told) {
-                        Ok(Told::Done((index, answers))) if answers.len() == commands.len() => {
+                    Ok(told) => match LeaderResponse::<(u64, Answers)>::decode(&told) {
+                        Ok(LeaderResponse::Done((index, answers))) if answers.len() == commands.len() => {
                             // The commands are committed, so return their results even if this node doesn't catch up in
                             // time. F3 is strict only for reads.
                             let _ = self.applied_here(index, left(until)).await;
                             return Ok(answers);
                         }
-                        Ok(Told::Refused(refusal)) => return Err(refusal),
-                        Ok(Told::NotLeader(_)) => {}
-                        Ok(Told::Done(_)) | Err(_) => {
+                        Ok(LeaderResponse::Refused(refusal)) => return Err(refusal),
+                        Ok(LeaderResponse::NotLeader(_)) => {}
+                        Ok(LeaderResponse::Done(_)) | Err(_) => {
                             return Err(unknown(
                                 "could not decode the leader's response; it may be running a newer release",
                             ));

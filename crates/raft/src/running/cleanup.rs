@@ -24,7 +24,7 @@ use tokio::{
 };
 
 use crate::{
-    base::{blocking::blocking, codec::message::Asked},
+    base::{blocking::blocking, codec::message::LeaderRequest},
     pipeline::{forward::Forward, propose::Queue},
     running::{compaction::Compaction, start::Options},
     storage::state_machine::StateMachine,
@@ -192,7 +192,7 @@ impl Cleanup {
     /// writes no others.
     async fn advance_to(&self, index: u64) {
         while self.state.progress.applied() < Some(index) {
-            let ticked = match self.forward.ask(&Asked::Tick { to: Time(u64::MAX) }, POLL, true).await {
+            let ticked = match self.forward.ask(&LeaderRequest::Tick { to: Time(u64::MAX) }, POLL, true).await {
                 Ok(Some((index, _))) => self.forward.applied_here(index, POLL).await,
                 Ok(None) => self.queue.tick(POLL).await,
                 Err(refusal) => Err(refusal),

@@ -172,7 +172,7 @@ impl Compaction {
     /// Any error but a full disk stops the node.
     async fn try_write(&self, index: u64) -> io::Result<Option<CoreSnapshot>> {
         let state = self.state.clone();
-        let written = blocking(move || state.write_snapshot_with(index, Urgency::AtLeisure)).await;
+        let written = blocking(move || state.write_snapshot_with(index, Urgency::Throttled)).await;
         if let Err(error) = &written
             && !self.state.records.is_disk_full_error(error)
         {
@@ -218,7 +218,7 @@ impl Compaction {
             if applied.is_none() || newest.is_some_and(|newest| Some(newest.meta.index) >= applied) {
                 return Ok(None);
             }
-            state.write_snapshot(Urgency::AtOnce).map(Some)
+            state.write_snapshot(Urgency::Immediate).map(Some)
         });
         if let Some(written) = written.await? {
             tracing::warn!(last = ?written.meta.last_log_id, "took a snapshot to replace a lost one");

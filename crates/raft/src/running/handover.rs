@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::{
     pipeline::{
-        disk_guard::is_told_full,
+        disk_guard::reports_full_disk,
         forward::Forward,
         propose::{unavailable, wrong_state},
     },
@@ -98,7 +98,7 @@ impl Handover {
         if self.forward.leadership.role().leading.is_none() {
             return;
         }
-        let Some(to) = self.heir(true) else { return };
+        let Some(to) = self.choose_successor(true) else { return };
         if let Err(refusal) = self.transfer(to, Duration::from_millis(limits::RESIGN_MS)).await {
             tracing::info!(%refusal, to, "could not transfer leadership");
         }
@@ -106,7 +106,7 @@ impl Handover {
 
     /// Chooses the next leader: the reachable voter with the longest log, favouring those whose disks aren't full. A
     /// member in a preferred zone wins if it lacks only entries that may be in flight.
-    fn heir(&self, even_full: bool) -> Option<NodeId> {
+    fn choose_successor(&self, even_full: bool) -> Option<NodeId> {
         let metrics = self.forward.raft.metrics();
         let metrics = metrics.borrow_watched();
         let matched = |node: &NodeId| metrics.replication.as_ref().and_then(|all| all.get(node).cloned().flatten());
@@ -120,12 +120,12 @@ impl Handover {
             let is_close = matched(&node).map(|id| id.index + in_flight) >= metrics.last_log_index;
             tracker.current(node).filter(|_| is_close).map_or(0, |hello| hello.eligible_priority())
         };
-        let ranked = others.map(|node| (!is_told_full(tracker, node), priority(node), matched(&node), node));
+        let ranked = others.map(|node| (!reports_full_disk(tracker, node), priority(node), matched(&node), node));
         ranked.filter(|(has_room, ..)| *has_room || even_full).max().map(|(.., node)| node)
     }
 
     /// Whether a member has this leader's whole log. Otherwise it would decline a transfer, and trying pauses commands.
-    fn is_level(&self, node: NodeId) -> bool {
+    fn is_caught_up(&self, node: NodeId) -> bool {
         let metrics = self.forward.raft.metrics();
         let metrics = metrics.borrow_watched();
         let matched = metrics.replication.as_ref().and_then(|all| all.get(&node).cloned().flatten());
@@ -134,15 +134,15 @@ impl Handover {
 
     /// Transfers leadership to a member with free disk space and the whole log, if there is one. Returns whether it
     /// tried.
-    pub(crate) async fn hand_over_for_room(&self) -> bool {
+    pub(crate) async fn hand_over_on_full_disk(&self) -> bool {
         // It helps only if a majority has space. Otherwise the new leader would have to refuse writes too.
         let tracker = &self.forward.peers.tracker;
         let voters: Vec<NodeId> = self.forward.raft.voter_ids().collect();
-        let is_roomy = |node: &&NodeId| **node != self.forward.identity.node_id && !is_told_full(tracker, **node);
+        let is_roomy = |node: &&NodeId| **node != self.forward.identity.node_id && !reports_full_disk(tracker, **node);
         if voters.iter().filter(is_roomy).count() <= voters.len() / 2 {
             return false;
         }
-        let Some(to) = self.heir(false).filter(|to| self.is_level(*to)) else { return false };
+        let Some(to) = self.choose_successor(false).filter(|to| self.is_caught_up(*to)) else { return false };
         match self.transfer(to, Duration::from_millis(limits::RESIGN_MS)).await {
             Ok(_) => tracing::warn!(to, "transferred leadership because this node's disk is full"),
             Err(refusal) => tracing::info!(%refusal, to, "could not transfer leadership"),

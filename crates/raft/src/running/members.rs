@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     base::{
-        codec::message::{End, Founder},
+        codec::message::{Endpoint, Founder},
         types::{Member, StoredMembership},
     },
     pipeline::forward::Forward,
@@ -73,7 +73,7 @@ impl Members {
     }
 
     /// The members that have diverged, each with an upper bound on its positions.
-    pub(crate) fn diverged(&self) -> Vec<(End, Position)> {
+    pub(crate) fn diverged(&self) -> Vec<(Endpoint, Position)> {
         let mut diverged = self.forward.peers.history.diverged();
         diverged.retain(|(end, _)| self.get(end.node_id).is_some_and(|member| member.disk_id == end.disk_id));
         diverged

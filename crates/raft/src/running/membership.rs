@@ -32,7 +32,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     base::{
-        codec::message::{AskPromise, Change, End, NodeState, PromiseAnswer},
+        codec::message::{AskPromise, Change, Endpoint, NodeState, PromiseAnswer},
         error::FormError,
         types::{Member, Types},
     },
@@ -129,14 +129,14 @@ impl Changes {
     ///
     /// A voter's replacement is also sent the members. It keeps asking them until it is a voter, because this leader
     /// may fail before it has finished.
-    async fn promised(&self, to: End, addresses: &Addresses, joins: Joins) -> Result<DiskId, Refusal> {
+    async fn promised(&self, to: Endpoint, addresses: &Addresses, joins: Joins) -> Result<DiskId, Refusal> {
         // This change may have waited a long time, and a new leader may have completed it meanwhile.
         if self.forward.leadership.role().leading.is_none() {
             return Err(unavailable("this node is no longer the leader"));
         }
         let (identity, node_id) = (self.forward.identity, to.node_id);
-        let from = End { node_id: identity.node_id, disk_id: identity.disk_id };
-        let unknown = End { node_id, ..End::default() };
+        let from = Endpoint { node_id: identity.node_id, disk_id: identity.disk_id };
+        let unknown = Endpoint { node_id, ..Endpoint::default() };
         let mut client = self.forward.peers.book.member(identity.cluster_id, from, unknown, &addresses.peer);
         client.to = to;
         let (lineage_id, cluster_id) = (identity.lineage_id, identity.cluster_id);
@@ -169,7 +169,7 @@ impl Changes {
         if self.members.all().len() >= limits::MEMBERS_MAX {
             return Err(wrong_state("the cluster has reached its member limit"));
         }
-        let disk_id = self.promised(End { node_id, ..End::default() }, &addresses, Joins::AsNew).await?;
+        let disk_id = self.promised(Endpoint { node_id, ..Endpoint::default() }, &addresses, Joins::AsNew).await?;
         self.add_learner(node_id, disk_id, addresses).await?;
         // Wait for its first report, so that the next status request includes it.
         self.listen_for(node_id, disk_id).await;
@@ -256,7 +256,7 @@ impl Changes {
         let votes = member.is_none() || was_to_vote || self.members.voters().contains(&node_id);
         let joins = if votes { Joins::ForVoter } else { Joins::ForLearner };
         let old = member.map(|member| member.disk_id);
-        let new = self.promised(End { node_id, disk_id: old.unwrap_or_default() }, &addresses, joins).await?;
+        let new = self.promised(Endpoint { node_id, disk_id: old.unwrap_or_default() }, &addresses, joins).await?;
         self.replaced.lock().insert(node_id, new);
         let changed = self.heal(node_id, old, new, addresses, until).await;
         let changed = match changed {

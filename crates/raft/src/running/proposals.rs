@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     base::{
-        codec::message::{Asked, End, Told, encode_propose},
+        codec::message::{Endpoint, LeaderRequest, LeaderResponse, encode_propose},
         long_stop::confirms,
     },
     pipeline::{
@@ -81,7 +81,7 @@ impl Proposals {
     }
 
     /// Whether the cluster is ready for these commands. A new kind is proposed only once all voters understand it.
-    pub(crate) fn judge_level(&self, commands: &[Arc<Logged>]) -> Result<(), Refusal> {
+    pub(crate) fn check_feature_level(&self, commands: &[Arc<Logged>]) -> Result<(), Refusal> {
         self.check_divergence(commands)?;
         let level = self.feature_level();
         match commands.iter().all(|command| command.feature_level() <= level) {
@@ -138,7 +138,7 @@ impl Proposals {
 
     /// Enforces D2 and D3.
     pub(crate) fn check_divergence(&self, commands: &[Arc<Logged>]) -> Result<(), Refusal> {
-        let Some((End { node_id, .. }, _)) = self.members.diverged().pop() else { return Ok(()) };
+        let Some((Endpoint { node_id, .. }, _)) = self.members.diverged().pop() else { return Ok(()) };
         if commands.iter().any(|command| matches!(command.admin_command(), Some(Command::QuarantineEnded(_)))) {
             return Err(holds_lost_writes(node_id));
         }
@@ -187,7 +187,7 @@ impl Proposals {
         let actor = cipher.seal(Field::AuditActor, Subject::Audit, actor.as_bytes().to_vec());
         let detail = cipher.seal(Field::AuditDetail, Subject::Audit, detail.to_text().into_bytes());
         let command = Arc::new(Logged::from(Command::Noted(&Noted { deed, actor, detail })));
-        self.judge_level(std::slice::from_ref(&command))?;
+        self.check_feature_level(std::slice::from_ref(&command))?;
         if let Some(leader) = self.members.successor_while_stalled() {
             return self.propose_at(leader, &command).await;
         }
@@ -244,9 +244,9 @@ impl Proposals {
         // Forwarded commands have no version byte.
         let body = encode_propose(at_most, &[codec::encode(command).slice(1..)]);
         let response = self.forward.client(leader).ok_or_else(failed)?.propose(body, at_most).await;
-        match Told::<(u64, Answers)>::decode(&response.map_err(|_| failed())?) {
-            Ok(Told::Done((_, mut answers))) => answers.pop().ok_or_else(failed)??.answer.map(drop),
-            Ok(Told::Refused(refusal)) => Err(refusal),
+        match LeaderResponse::<(u64, Answers)>::decode(&response.map_err(|_| failed())?) {
+            Ok(LeaderResponse::Done((_, mut answers))) => answers.pop().ok_or_else(failed)??.answer.map(drop),
+            Ok(LeaderResponse::Refused(refusal)) => Err(refusal),
             _ => Err(failed()),
         }
     }
@@ -260,7 +260,7 @@ impl Proposals {
     /// Asks the leader to advance applied time to `to`, and waits until this node has applied that.
     pub(crate) async fn tick_there(&self, to: Time) -> Result<(), Refusal> {
         let until = Instant::now() + self.timeout;
-        match self.forward.ask(&Asked::Tick { to }, left(until), true).await? {
+        match self.forward.ask(&LeaderRequest::Tick { to }, left(until), true).await? {
             Some((index, _)) => self.forward.applied_here(index, left(until)).await,
             None => self.queue.tick(left(until)).await,
         }

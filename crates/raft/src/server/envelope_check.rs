@@ -16,7 +16,7 @@ use crate::{
 
 impl Shared {
     /// Checks that a message is addressed to this node, and that its version is not too old.
-    pub(crate) fn judge_receiver(&self, envelope: &Envelope) -> Result<(), Status> {
+    pub(crate) fn check_receiver(&self, envelope: &Envelope) -> Result<(), Status> {
         if envelope.version < PEER_VERSION_MIN {
             return Err(Status::failed_precondition(format!(
                 "peer protocol version {} is no longer supported; upgrade node {}",
@@ -31,7 +31,7 @@ impl Shared {
 
     /// Admits a node that asks to be rebuilt. Its envelope must match, except for its own disk id, which is new.
     pub(crate) fn admit_healing(&self, envelope: &Envelope) -> Result<Arc<Running>, Status> {
-        self.judge_receiver(envelope)?;
+        self.check_receiver(envelope)?;
         let running = self
             .running
             .load_full()
@@ -68,7 +68,7 @@ impl Shared {
     /// Checks an envelope, and returns the running Raft node that it is for. A node that is reserved for the sender's
     /// cluster joins on the first such message. A message for another disk id or cluster is rejected.
     pub(crate) async fn admit(self: &Arc<Self>, envelope: &Envelope) -> Result<Arc<Running>, Status> {
-        self.judge_receiver(envelope)?;
+        self.check_receiver(envelope)?;
         // A status poll is answered in any version, but other messages need one that both nodes support.
         if envelope.version > PEER_VERSION {
             return Err(Status::failed_precondition(format!(

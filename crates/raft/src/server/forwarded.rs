@@ -11,7 +11,7 @@ use semel_records::codec::{
 use tokio::time::Instant;
 
 use crate::{
-    base::codec::message::{Asked, Reached, Told},
+    base::codec::message::{LeaderRequest, LeaderResponse, Reached},
     pipeline::{
         forward::left,
         leadership::Lead,
@@ -29,11 +29,11 @@ pub(crate) async fn propose_for(running: &Running, at_most: Duration, commands: 
     let told = match leads(running).await {
         Err(told) => told,
         Ok(()) => match propose_each(running, at_most, commands).await {
-            Ok(answers) => Told::Done((running.applied().unwrap_or(0), bounded(answers, ANSWERS_BYTES_MAX))),
-            Err(refusal) => Told::Refused(refusal),
+            Ok(answers) => LeaderResponse::Done((running.applied().unwrap_or(0), bounded(answers, ANSWERS_BYTES_MAX))),
+            Err(refusal) => LeaderResponse::Refused(refusal),
         },
     };
-    Told::<(u64, Answers)>::encode(&told)
+    LeaderResponse::<(u64, Answers)>::encode(&told)
 }
 
 /// A message can hold commands of several tenants, so an unsupported command fails alone.
@@ -41,7 +41,7 @@ async fn propose_each(running: &Running, at_most: Duration, commands: Vec<Bytes>
     let mut supported = Vec::with_capacity(commands.len());
     let check = |bytes| {
         let command = decode_command(&bytes)?;
-        running.proposals.judge_level(std::slice::from_ref(&command)).map(|()| supported.push((command, bytes)))
+        running.proposals.check_feature_level(std::slice::from_ref(&command)).map(|()| supported.push((command, bytes)))
     };
     let checks: Vec<_> = commands.into_iter().map(check).collect();
     if supported.iter().any(|(command, _)| command.concerns_effect()) {
@@ -59,15 +59,15 @@ async fn propose_each(running: &Running, at_most: Duration, commands: Vec<Bytes>
     Ok(answers)
 }
 
-async fn leads<T>(running: &Running) -> Result<(), Told<T>> {
+async fn leads<T>(running: &Running) -> Result<(), LeaderResponse<T>> {
     if running.tasks.is_stopping() {
-        return Err(Told::Refused(unavailable("the leader is stopping")));
+        return Err(LeaderResponse::Refused(unavailable("the leader is stopping")));
     }
     match running.forward.lead(Duration::ZERO).await {
         Ok(Lead::Here) => Ok(()),
-        Ok(Lead::There(node)) => Err(Told::NotLeader(Some(node))),
-        Err(_) if running.leadership.role().leading.is_none() => Err(Told::NotLeader(None)),
-        Err(refusal) => Err(Told::Refused(refusal)),
+        Ok(Lead::There(node)) => Err(LeaderResponse::NotLeader(Some(node))),
+        Err(_) if running.leadership.role().leading.is_none() => Err(LeaderResponse::NotLeader(None)),
+        Err(refusal) => Err(LeaderResponse::Refused(refusal)),
     }
 }
 
@@ -97,25 +97,27 @@ fn bounded(mut answers: Answers, bytes_max: usize) -> Answers {
 }
 
 /// Executes a follower's request if this node is the leader (F2).
-pub(crate) async fn answer(running: &Running, at_most: Duration, asked: Asked) -> Told<Reached> {
+pub(crate) async fn answer(running: &Running, at_most: Duration, asked: LeaderRequest) -> LeaderResponse<Reached> {
     if let Err(told) = leads(running).await {
         return told;
     }
     let applied = |()| (running.applied().unwrap_or(0), running.applied_time());
     let reached = match asked {
-        Asked::Barrier => running.barrier.pass().await.map(|index| (index, running.leadership.now())),
-        Asked::Tick { to } => {
+        LeaderRequest::Barrier => running.barrier.pass().await.map(|index| (index, running.leadership.now())),
+        LeaderRequest::Tick { to } => {
             let ticked = match running.applied_time() < to {
                 true => running.proposals.queue.tick(at_most.min(running.proposals.timeout)).await,
                 false => Ok(()),
             };
             ticked.map(applied)
         }
-        Asked::PauseClaims => running.proposals.pause_claims().await.map(applied),
-        Asked::ConfirmTime { time, actor } => running.proposals.confirm_time(time, &actor).await.map(applied),
-        Asked::Change { change, actor } => running.changes.change_here(change, &actor, at_most).await.map(applied),
+        LeaderRequest::PauseClaims => running.proposals.pause_claims().await.map(applied),
+        LeaderRequest::ConfirmTime { time, actor } => running.proposals.confirm_time(time, &actor).await.map(applied),
+        LeaderRequest::Change { change, actor } => {
+            running.changes.change_here(change, &actor, at_most).await.map(applied)
+        }
     };
-    reached.map_or_else(Told::Refused, Told::Done)
+    reached.map_or_else(LeaderResponse::Refused, LeaderResponse::Done)
 }
 
 #[cfg(test)]

@@ -18,9 +18,9 @@ use crate::{
         codec::{
             LogCodecError,
             message::{
-                Append, AskPromise, AskVote, Asked, Change, End, Envelope, Hello, NodeState, PEER_VERSION, Reached,
-                Told, decode_append, decode_ask_vote, decode_propose, decode_transfer, encode_append_answer,
-                encode_bare_vote, encode_vote_answer,
+                Append, AskPromise, AskVote, Change, Endpoint, Envelope, Hello, LeaderRequest, LeaderResponse,
+                NodeState, PEER_VERSION, Reached, decode_append, decode_ask_vote, decode_propose, decode_transfer,
+                encode_append_answer, encode_bare_vote, encode_vote_answer,
             },
         },
         types::Payload,
@@ -63,7 +63,7 @@ fn spoken(asked: &Envelope) -> u8 {
 
 /// Builds the response to the message with the envelope `asked`.
 fn answer(running: &Running, asked: &Envelope, body: bytes::Bytes) -> Frame {
-    let from = End { node_id: running.identity.node_id, disk_id: running.identity.disk_id };
+    let from = Endpoint { node_id: running.identity.node_id, disk_id: running.identity.disk_id };
     frame(spoken(asked), running.identity.cluster_id, from, asked.from, body)
 }
 
@@ -264,7 +264,7 @@ impl Peer for PeerService {
         let certified = certified(&request);
         let asking = request.into_inner();
         let asked = envelope(certified, &asking)?;
-        self.0.judge_receiver(&asked)?;
+        self.0.check_receiver(&asked)?;
         let theirs = Hello::decode(&asking.body).map_err(|error| unreadable(&error))?;
         let (cluster_id, from, mut ours) = self.0.hello(asked.from.node_id);
         if theirs.state == NodeState::Rejoining
@@ -282,7 +282,7 @@ impl Peer for PeerService {
         let certified = certified(&request);
         let asking = request.into_inner();
         let asked = envelope(certified, &asking)?;
-        self.0.judge_receiver(&asked)?;
+        self.0.check_receiver(&asked)?;
         let ask = AskPromise::decode(&asking.body).map_err(|error| unreadable(&error))?;
         let (shared, known) = (Arc::clone(&self.0), asked.to.disk_id);
         let answered = apart(async move { shared.promise(ask, known).await }).await?;
@@ -311,10 +311,10 @@ impl Peer for PeerService {
         let certified = certified(&request);
         let frame = request.into_inner();
         let envelope = envelope(certified, &frame)?;
-        let (left, asked) = Asked::decode(&frame.body).map_err(|error| unreadable(&error))?;
+        let (left, asked) = LeaderRequest::decode(&frame.body).map_err(|error| unreadable(&error))?;
         // A node that asks to be rebuilt has a new disk id, which is not in the membership yet.
         let running = match &asked {
-            Asked::Change { change: Change::Heal { .. }, .. } => self.0.admit_healing(&envelope)?,
+            LeaderRequest::Change { change: Change::Heal { .. }, .. } => self.0.admit_healing(&envelope)?,
             _ => self.0.admit_from(certified, &envelope).await?,
         };
         self.told(running, envelope, left, asked).await
@@ -325,7 +325,7 @@ impl PeerService {
     /// Handles a forwarded request whose response is a log index and a time.
     async fn asked(&self, request: Request<Frame>) -> Result<Response<Frame>, Status> {
         let (running, envelope, body) = self.admit(request).await?;
-        let (left, asked) = Asked::decode(&body).map_err(|error| unreadable(&error))?;
+        let (left, asked) = LeaderRequest::decode(&body).map_err(|error| unreadable(&error))?;
         self.told(running, envelope, left, asked).await
     }
 
@@ -334,12 +334,12 @@ impl PeerService {
         running: Arc<Running>,
         envelope: Envelope,
         left: Duration,
-        asked: Asked,
+        asked: LeaderRequest,
     ) -> Result<Response<Frame>, Status> {
         running.forward.peers.awaiting.asks(envelope.from.node_id);
         let answering = Arc::clone(&running);
         let told = apart(async move { forwarded::answer(&answering, left, asked).await }).await?;
-        Ok(Response::new(answer(&running, &envelope, Told::<Reached>::encode(&told))))
+        Ok(Response::new(answer(&running, &envelope, LeaderResponse::<Reached>::encode(&told))))
     }
 }
 

@@ -26,7 +26,7 @@ use semel_core::id::{DiskId, NodeId, Position};
 use semel_storage::disk::Disk;
 
 use crate::base::{
-    codec::message::{COMMIT_POINTS_MAX, CommitPoint, End, Hello},
+    codec::message::{COMMIT_POINTS_MAX, CommitPoint, Endpoint, Hello},
     types::LogId,
 };
 
@@ -165,7 +165,7 @@ impl History {
     }
 
     /// Notes a member's history, and returns whether it contradicts this node's.
-    pub(crate) fn compare(&self, member: End, hello: &Hello) -> bool {
+    pub(crate) fn compare(&self, member: Endpoint, hello: &Hello) -> bool {
         let mut state = self.state.lock();
         let has_diverged = hello.history.iter().any(|point| contradicts(&state.points, point));
         let (points, position_bound) = (hello.history.clone(), hello.position_bound);
@@ -175,9 +175,9 @@ impl History {
     }
 
     /// Forgets the disks that are no longer members.
-    pub(crate) fn retain(&self, is_member: impl Fn(End) -> bool) {
+    pub(crate) fn retain(&self, is_member: impl Fn(Endpoint) -> bool) {
         let mut state = self.state.lock();
-        state.peers.retain(|&node_id, peer| is_member(End { node_id, disk_id: peer.disk_id }));
+        state.peers.retain(|&node_id, peer| is_member(Endpoint { node_id, disk_id: peer.disk_id }));
         self.publish(&state);
     }
 
@@ -186,13 +186,13 @@ impl History {
     }
 
     /// The members whose history contradicts this node's, each with an upper bound on its positions.
-    pub(crate) fn diverged(&self) -> Vec<(End, Position)> {
+    pub(crate) fn diverged(&self) -> Vec<(Endpoint, Position)> {
         if !self.any_diverged.load(Ordering::Acquire) {
             return Vec::new();
         }
         let state = self.state.lock();
         let diverged = state.peers.iter().filter(|(_, peer)| peer.has_diverged);
-        diverged.map(|(&node_id, peer)| (End { node_id, disk_id: peer.disk_id }, peer.position_bound)).collect()
+        diverged.map(|(&node_id, peer)| (Endpoint { node_id, disk_id: peer.disk_id }, peer.position_bound)).collect()
     }
 
     /// The highest index that every diverged member is known to share with this node.
@@ -202,7 +202,7 @@ impl History {
         diverged.map(|peer| last_shared_index(&state.points, &peer.points)).min()?
     }
 
-    pub(crate) fn has_diverged(&self, member: End) -> bool {
+    pub(crate) fn has_diverged(&self, member: Endpoint) -> bool {
         self.diverged().iter().any(|(diverged, _)| *diverged == member)
     }
 

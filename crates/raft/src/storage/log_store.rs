@@ -45,7 +45,7 @@ use super::history::History;
 use crate::base::{
     codec::{
         self,
-        message::{Acknowledged, End},
+        message::{Acknowledged, Endpoint},
     },
     types::{LogEntry, LogId, Payload, Proposal, Types, Vote},
 };
@@ -325,7 +325,7 @@ impl LogStore {
     fn truncate_tail(&self, last_kept: Option<LogId>) -> bool {
         let truncated = self.tail.lock().truncate(last_kept);
         if truncated.is_some() {
-            let own = End { node_id: self.identity.node_id, disk_id: self.identity.disk_id };
+            let own = Endpoint { node_id: self.identity.node_id, disk_id: self.identity.disk_id };
             self.wal.note_peer(codec::mark(own, Acknowledged { vote: None, log: truncated }), stop_if_failed);
         }
         truncated.is_some()

@@ -50,9 +50,9 @@ use crate::{
 #[derive(Clone, Copy)]
 pub(crate) enum Urgency {
     /// At full speed, because openraft is waiting for it, or it replaces a damaged one.
-    AtOnce,
+    Immediate,
     /// Throttled, so that requests go first.
-    AtLeisure,
+    Throttled,
 }
 
 /// A snapshot file, and the snapshot directory that holds it.
@@ -213,7 +213,7 @@ impl StateMachine {
         if newest.is_some() || !self.snapshots.is_one_lost() || applied.is_none() {
             return newest.map(|file| self.core_snapshot(file)).transpose();
         }
-        match self.write_snapshot(Urgency::AtOnce) {
+        match self.write_snapshot(Urgency::Immediate) {
             Err(error) if self.records.is_disk_full_error(&error) => Ok(None),
             written => written.map(Some),
         }
@@ -263,8 +263,8 @@ impl StateMachine {
             self.jobs.start(Jobs::SNAPSHOT).run(|| self.snapshots.build_as(&meta, &mut rows, encoding))
         };
         let built = match haste {
-            Urgency::AtOnce => build(),
-            Urgency::AtLeisure => snapshot::write::work_for(&self.records).run_throttled(self.space.free(), build),
+            Urgency::Immediate => build(),
+            Urgency::Throttled => snapshot::write::work_for(&self.records).run_throttled(self.space.free(), build),
         };
         let metrics = &self.metrics;
         let file = built.map_err(|error| {
@@ -374,7 +374,7 @@ impl RaftSnapshotBuilder<Types> for StateMachine {
             return Ok(prepared);
         }
         let this = self.clone();
-        blocking(move || this.write_snapshot(Urgency::AtOnce)).await
+        blocking(move || this.write_snapshot(Urgency::Immediate)).await
     }
 }
 

@@ -7,7 +7,7 @@ use tonic::{Code, Request};
 
 use super::*;
 use crate::{
-    base::codec::message::{End, PEER_VERSION},
+    base::codec::message::{Endpoint, PEER_VERSION},
     server::service::PeerService,
     transport::peer::{frame, generated::peer_server::Peer},
 };
@@ -17,9 +17,9 @@ use crate::{
 async fn said(node: &Node, from: NodeId, certified: Option<NodeId>) -> Code {
     let running = node.consensus.shared.running.load_full().expect("Raft is running");
     let identity = &running.identity;
-    let own = End { node_id: identity.node_id, disk_id: identity.disk_id };
+    let own = Endpoint { node_id: identity.node_id, disk_id: identity.disk_id };
     let disk_id = if from == identity.node_id { identity.disk_id } else { DiskId([7; 16]) };
-    let frame = frame(PEER_VERSION, identity.cluster_id, End { node_id: from, disk_id }, own, Bytes::new());
+    let frame = frame(PEER_VERSION, identity.cluster_id, Endpoint { node_id: from, disk_id }, own, Bytes::new());
     let mut request = Request::new(frame);
     if let Some(certified) = certified {
         request.extensions_mut().insert(CertifiedNode(certified));

@@ -28,7 +28,7 @@ use self::deadlines::Deadlines;
 use crate::{
     base::{
         codec::message::{
-            Append, AppendAnswer, AskVote, End, Transfer, VoteAnswer, decode_append_answer, decode_vote_answer,
+            Append, AppendAnswer, AskVote, Endpoint, Transfer, VoteAnswer, decode_append_answer, decode_vote_answer,
             encode_append, encode_ask_vote, encode_transfer,
         },
         types::{LogId, Member, Types, Vote},
@@ -59,8 +59,8 @@ pub(crate) struct Network {
 
 impl Network {
     fn client(&self, node: NodeId, member: &Member, traffic: Traffic) -> NetworkClient {
-        let from = End { node_id: self.identity.node_id, disk_id: self.identity.disk_id };
-        let to = End { node_id: node, disk_id: member.disk_id };
+        let from = Endpoint { node_id: self.identity.node_id, disk_id: self.identity.disk_id };
+        let to = Endpoint { node_id: node, disk_id: member.disk_id };
         let client = self.peers.book.member(self.identity.cluster_id, from, to, &member.peer_addr);
         let (peers, election_max) = (Arc::clone(&self.peers), self.election_max);
         NetworkClient { client, peers, traffic, election_max, log: self.log.clone(), heartbeats: None }

@@ -32,7 +32,7 @@ use crate::{
     base::{
         codec::{
             mark,
-            message::{Acknowledged, End, Envelope, Hello, NodeState},
+            message::{Acknowledged, Endpoint, Envelope, Hello, NodeState},
         },
         gate::Gate,
         placement::Candidacy,
@@ -94,7 +94,7 @@ impl Peers {
     }
 
     /// Compares a member's commit history with this node's. One that has diverged counts as unreachable.
-    pub(crate) fn diverges(&self, member: End, hello: &Hello) -> bool {
+    pub(crate) fn diverges(&self, member: Endpoint, hello: &Hello) -> bool {
         let has_diverged = self.history.compare(member, hello);
         if has_diverged {
             self.tracker.keep(|node| node != member.node_id);
@@ -144,7 +144,7 @@ impl Peers {
 
 /// A member's last status report.
 #[derive(Clone, Debug)]
-pub(crate) struct Heard {
+pub(crate) struct LastReport {
     /// When it was made, by this node's monotonic clock.
     pub at: Monotonic,
     pub disk_id: DiskId,
@@ -153,7 +153,7 @@ pub(crate) struct Heard {
 
 #[derive(Default)]
 struct Known {
-    heard: BTreeMap<NodeId, Heard>,
+    heard: BTreeMap<NodeId, LastReport>,
     /// Nodes that answer at a member's address with another disk id: when each did, and its state.
     strangers: BTreeMap<NodeId, (Monotonic, NodeState)>,
     /// How many status polls in a row each member has not answered at its address.
@@ -203,7 +203,7 @@ impl PeerTracker {
 
     /// Records a member's status report, made at `at`.
     pub(crate) fn note(&self, at: Monotonic, envelope: &Envelope, hello: Hello) {
-        let heard = Heard { at, disk_id: envelope.from.disk_id, hello: Arc::new(hello) };
+        let heard = LastReport { at, disk_id: envelope.from.disk_id, hello: Arc::new(hello) };
         self.known.lock().heard.insert(envelope.from.node_id, heard);
     }
 
@@ -267,7 +267,7 @@ impl PeerTracker {
     }
 
     /// A member's last status report.
-    pub(crate) fn heard(&self, node: NodeId) -> Option<Heard> {
+    pub(crate) fn heard(&self, node: NodeId) -> Option<LastReport> {
         self.known.lock().heard.get(&node).cloned()
     }
 
@@ -305,7 +305,7 @@ impl PeerTracker {
     }
 
     /// Whether a reported membership that is newer than `known` lists this node with this disk.
-    pub(crate) fn is_told_of(&self, node: End, known: Option<LogId>) -> bool {
+    pub(crate) fn is_told_of(&self, node: Endpoint, known: Option<LogId>) -> bool {
         let newest = &self.known.lock().newest;
         let told = newest.membership().get_node(&node.node_id).map(|member| member.disk_id);
         *newest.log_id() > known && told == Some(node.disk_id)
@@ -322,7 +322,7 @@ impl PeerTracker {
     }
 
     /// Records a member's acknowledgement. If its disk id has changed, the previous disk's mark is discarded.
-    pub(crate) fn acknowledged(&self, member: End, vote: Option<Vote>, log: Option<LogId>) {
+    pub(crate) fn acknowledged(&self, member: Endpoint, vote: Option<Vote>, log: Option<LogId>) {
         let mut known = self.known.lock();
         // Votes are acknowledged only in responses, so the member is at its address.
         if vote.is_some() {
@@ -338,7 +338,7 @@ impl PeerTracker {
     }
 
     /// Records the durable end of a member's log, from its status report, as acknowledged.
-    pub(crate) fn told(&self, member: End, hello: &Hello) {
+    pub(crate) fn told(&self, member: Endpoint, hello: &Hello) {
         self.acknowledged(member, None, hello.last_log);
     }
 
@@ -380,7 +380,7 @@ impl PeerTracker {
         });
         for (node_id, (disk_id, acknowledged, is_written)) in &mut known.marks {
             if !std::mem::replace(is_written, true) {
-                wal.note_peer(mark(End { node_id: *node_id, disk_id: *disk_id }, *acknowledged), failed);
+                wal.note_peer(mark(Endpoint { node_id: *node_id, disk_id: *disk_id }, *acknowledged), failed);
             }
         }
     }

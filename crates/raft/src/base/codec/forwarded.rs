@@ -220,7 +220,7 @@ pub(crate) fn decode_propose(bytes: &Bytes) -> Result<(Duration, Vec<Bytes>), Lo
 
 /// A request to the leader, other than a proposal of commands.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Asked {
+pub(crate) enum LeaderRequest {
     /// A read barrier (ReadIndex): asks for the index that a follower must apply before it reads.
     Barrier,
     /// Asks for a log entry that advances applied time to `to`.
@@ -250,23 +250,23 @@ pub(crate) enum Change {
     Heal { node_id: NodeId, old: DiskId, new: DiskId, addresses: Addresses },
 }
 
-impl Asked {
+impl LeaderRequest {
     pub(crate) fn encode(&self, left: Duration) -> Bytes {
         let mut bytes = Vec::with_capacity(128);
         put_span(&mut bytes, left);
         match self {
-            Asked::Barrier => bytes.push(1),
-            Asked::PauseClaims => bytes.push(4),
-            Asked::Tick { to } => {
+            LeaderRequest::Barrier => bytes.push(1),
+            LeaderRequest::PauseClaims => bytes.push(4),
+            LeaderRequest::Tick { to } => {
                 bytes.push(2);
                 put_u64(&mut bytes, to.0);
             }
-            Asked::ConfirmTime { time, actor } => {
+            LeaderRequest::ConfirmTime { time, actor } => {
                 bytes.push(5);
                 put_u64(&mut bytes, time.0);
                 put_text(&mut bytes, actor);
             }
-            Asked::Change { change, actor } => {
+            LeaderRequest::Change { change, actor } => {
                 bytes.push(3);
                 change.put(&mut bytes);
                 put_text(&mut bytes, actor);
@@ -279,11 +279,11 @@ impl Asked {
         let mut reader = Reader::bare("a request to the leader", bytes);
         let left = reader.span()?;
         let asked = match reader.u8()? {
-            1 => Asked::Barrier,
-            2 => Asked::Tick { to: Time(reader.u64()?) },
-            3 => Asked::Change { change: Change::read(&mut reader)?, actor: reader.text()? },
-            4 => Asked::PauseClaims,
-            5 => Asked::ConfirmTime { time: Time(reader.u64()?), actor: reader.text()? },
+            1 => LeaderRequest::Barrier,
+            2 => LeaderRequest::Tick { to: Time(reader.u64()?) },
+            3 => LeaderRequest::Change { change: Change::read(&mut reader)?, actor: reader.text()? },
+            4 => LeaderRequest::PauseClaims,
+            5 => LeaderRequest::ConfirmTime { time: Time(reader.u64()?), actor: reader.text()? },
             _ => return Err(reader.wrong()),
         };
         reader.end()?;
@@ -358,7 +358,7 @@ impl Change {
 
 /// The leader's response to a forwarded request.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Told<T> {
+pub(crate) enum LeaderResponse<T> {
     /// The request succeeded.
     Done(T),
     /// The leader refuses.
@@ -371,7 +371,7 @@ pub(crate) enum Told<T> {
 /// otherwise its applied time.
 pub(crate) type Reached = (u64, Time);
 
-impl Told<Reached> {
+impl LeaderResponse<Reached> {
     pub(crate) fn encode(&self) -> Bytes {
         self.encode_with(|bytes, (index, time)| {
             put_u64(bytes, *index);
@@ -387,7 +387,7 @@ impl Told<Reached> {
     }
 }
 
-impl Told<(u64, wire::Answers)> {
+impl LeaderResponse<(u64, wire::Answers)> {
     /// Encodes the leader's applied index and the commands' results.
     pub(crate) fn encode(&self) -> Bytes {
         self.encode_with(|bytes, (index, answers)| {
@@ -404,19 +404,19 @@ impl Told<(u64, wire::Answers)> {
     }
 }
 
-impl<T> Told<T> {
+impl<T> LeaderResponse<T> {
     fn encode_with(&self, put: impl FnOnce(&mut Vec<u8>, &T)) -> Bytes {
         let mut bytes = Vec::with_capacity(64);
         match self {
-            Told::Done(done) => {
+            LeaderResponse::Done(done) => {
                 bytes.push(1);
                 put(&mut bytes, done);
             }
-            Told::Refused(refusal) => {
+            LeaderResponse::Refused(refusal) => {
                 bytes.push(2);
                 bytes.extend_from_slice(&wire::encode_refusal(refusal));
             }
-            Told::NotLeader(leader) => {
+            LeaderResponse::NotLeader(leader) => {
                 bytes.push(3);
                 put_u64(&mut bytes, leader.unwrap_or(0));
             }
@@ -430,9 +430,9 @@ impl<T> Told<T> {
     ) -> Result<Self, LogCodecError> {
         let mut reader = Reader::bare("a response from the leader", bytes);
         let told = match reader.u8()? {
-            1 => Told::Done(read(&mut reader, bytes)?),
-            2 => Told::Refused(wire::decode_refusal(reader.rest())?),
-            3 => Told::NotLeader(Some(reader.u64()?).filter(|leader| *leader != 0)),
+            1 => LeaderResponse::Done(read(&mut reader, bytes)?),
+            2 => LeaderResponse::Refused(wire::decode_refusal(reader.rest())?),
+            3 => LeaderResponse::NotLeader(Some(reader.u64()?).filter(|leader| *leader != 0)),
             _ => return Err(reader.wrong()),
         };
         reader.end()?;

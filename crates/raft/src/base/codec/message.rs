@@ -27,7 +27,7 @@ pub(crate) type Transfer = TransferLeaderRequest<Types>;
 
 /// The sender or receiver of a message: a node id and its disk id. An unknown or missing id is all zeros.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct End {
+pub(crate) struct Endpoint {
     pub node_id: NodeId,
     pub disk_id: DiskId,
 }
@@ -38,8 +38,8 @@ pub(crate) struct End {
 pub(crate) struct Envelope {
     pub version: u8,
     pub cluster_id: ClusterId,
-    pub from: End,
-    pub to: End,
+    pub from: Endpoint,
+    pub to: Endpoint,
 }
 
 impl Envelope {
@@ -58,7 +58,7 @@ impl Envelope {
         let mut reader = Reader::bare("an envelope", bytes);
         let version = reader.u8()?;
         let cluster_id = ClusterId(reader.array()?);
-        let mut end = || Ok::<_, LogCodecError>(End { node_id: reader.u64()?, disk_id: DiskId(reader.array()?) });
+        let mut end = || Ok::<_, LogCodecError>(Endpoint { node_id: reader.u64()?, disk_id: DiskId(reader.array()?) });
         Ok(Self { version, cluster_id, from: end()?, to: end()? })
     }
 }

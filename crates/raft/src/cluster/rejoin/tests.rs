@@ -189,7 +189,7 @@ async fn a_member_whose_answer_was_lost_is_asked_again_and_one_that_is_down_is_n
                 Err(failure())
             }))
         };
-        insisting(ask).await.is_some()
+        retry_if_broken(ask).await.is_some()
     };
     assert!(is_heard_after(limits::VOUCH_TRIES_MAX - 1, &lost).await);
     assert!(!is_heard_after(limits::VOUCH_TRIES_MAX, &lost).await);

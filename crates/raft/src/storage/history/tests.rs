@@ -4,7 +4,7 @@ use super::*;
 use crate::base::types::log_id;
 
 const DISK: DiskId = DiskId([0xd1; 16]);
-const PEER: End = End { node_id: 2, disk_id: DISK };
+const PEER: Endpoint = Endpoint { node_id: 2, disk_id: DISK };
 
 /// Commits a log whose entries have these terms.
 fn commit(history: &History, terms: &[u64], digest: u32) {

@@ -7,7 +7,7 @@ use semel_storage::wal::{self, Wal};
 
 use super::*;
 use crate::base::{
-    codec::message::{End, Envelope, Hello, PEER_VERSION},
+    codec::message::{Endpoint, Envelope, Hello, PEER_VERSION},
     types::{Membership, StoredMembership, log_id},
 };
 
@@ -238,12 +238,12 @@ async fn a_message_for_the_old_disk_is_rejected_by_the_new_one() {
     cluster.claim(1).await;
     cluster.agree().await;
     let leader = cluster.leader().await.status().node_id;
-    let from = End { node_id: leader, disk_id: cluster_disk(&cluster, leader).unwrap() };
+    let from = Endpoint { node_id: leader, disk_id: cluster_disk(&cluster, leader).unwrap() };
     let id = cluster.follower().await.status().node_id;
     let shared = Arc::clone(&cluster.node(id).shared);
     let running = shared.running.load_full().unwrap();
     let (identity, membership) = (running.identity, running.members.stored());
-    let to = End { node_id: id, disk_id: identity.disk_id };
+    let to = Endpoint { node_id: id, disk_id: identity.disk_id };
     let envelope = Envelope { version: PEER_VERSION, cluster_id: identity.cluster_id, from, to };
     assert!(shared.admit(&envelope).await.is_ok());
 
@@ -274,8 +274,8 @@ async fn a_lagging_node_admits_a_disk_from_a_newer_membership() {
     let shared = Arc::clone(&cluster.node(id).shared);
     let running = shared.running.load_full().unwrap();
     let (identity, membership) = (running.identity, running.members.stored());
-    let from = End { node_id: leader, disk_id: DiskId([9; 16]) };
-    let to = End { node_id: id, disk_id: identity.disk_id };
+    let from = Endpoint { node_id: leader, disk_id: DiskId([9; 16]) };
+    let to = Endpoint { node_id: id, disk_id: identity.disk_id };
     let envelope = Envelope { version: PEER_VERSION, cluster_id: identity.cluster_id, from, to };
     let tells = |membership: StoredMembership| Hello { membership, ..Hello::default() };
     shared.heard(&envelope, tells(membership.clone()));

@@ -6,7 +6,7 @@ use futures_util::{FutureExt, future::join_all};
 use semel_records::codec::wire::Answers;
 
 use super::{super::fairness::elsewhere, *};
-use crate::base::codec::message::Told;
+use crate::base::codec::message::LeaderResponse;
 
 /// A claim with about `bytes` of padding.
 fn padded(key: u64, bytes: usize) -> Arc<Logged> {
@@ -97,7 +97,9 @@ async fn an_unsupported_command_does_not_fail_the_rest_of_its_message() {
     let leader = cluster.leader().await.running().unwrap();
     let commands = vec![vec![250].into(), semel_records::codec::encode(&*claim(0)).slice(1..)];
     let response = crate::server::forwarded::propose_for(&leader, AT_MOST, commands).await;
-    let Ok(Told::Done((_, answers))) = Told::<(u64, Answers)>::decode(&response) else { panic!("all were refused") };
+    let Ok(LeaderResponse::Done((_, answers))) = LeaderResponse::<(u64, Answers)>::decode(&response) else {
+        panic!("all were refused")
+    };
     let codes: Vec<_> = answers.into_iter().map(|answer| answer.err().map(|refusal| refusal.code)).collect();
     assert_eq!(codes, [Some(Code::Unavailable), None]);
 }

@@ -4,7 +4,7 @@ use semel_core::id::DiskId;
 
 use super::*;
 use crate::base::codec::message::{
-    AskPromise, Change, End, Envelope, Founder, NodeState, PEER_VERSION, Promise, PromiseAnswer,
+    AskPromise, Change, Endpoint, Envelope, Founder, NodeState, PEER_VERSION, Promise, PromiseAnswer,
 };
 
 /// The disk belongs to another multi-node cluster. Its rejoin check waits for that cluster's members, so it never takes
@@ -189,7 +189,7 @@ async fn a_disk_that_has_just_joined_is_not_taken_for_a_lost_one() {
     let (leader, id) = (cluster.leader().await.clone(), cluster.follower().await.status().node_id);
     let (shared, disk) = (&leader.shared, cluster.node(id).status().disk_id);
     let (cluster_id, from, hello) = cluster.node(id).shared.hello(leader.status().node_id);
-    let from = End { disk_id: DiskId([0xd1; 16]), ..from };
+    let from = Endpoint { disk_id: DiskId([0xd1; 16]), ..from };
     let envelope = Envelope { version: PEER_VERSION, cluster_id, from, to: shared.ends().1 };
     shared.peers.tracker.note(shared.options.clock.monotonic(), &envelope, hello);
     let refused = leader.replace(id, None, false, BY, AT_MOST).await.unwrap_err();

@@ -18,11 +18,11 @@ use super::Append;
 const HOLD: Duration = Duration::from_millis(limits::COMMIT_HELD_MS);
 
 /// When each member last asked for something whose commit it waits for.
-type Asked = BTreeMap<NodeId, Instant>;
+type LastRequests = BTreeMap<NodeId, Instant>;
 
 /// The members that wait for commits.
 #[derive(Default)]
-pub(crate) struct Awaiting(watch::Sender<Asked>);
+pub(crate) struct Awaiting(watch::Sender<LastRequests>);
 
 impl Awaiting {
     /// Notes a member's request, and releases a commit that is held for it.
@@ -33,7 +33,7 @@ impl Awaiting {
         });
     }
 
-    pub(super) fn subscribe(&self) -> watch::Receiver<Asked> {
+    pub(super) fn subscribe(&self) -> watch::Receiver<LastRequests> {
         self.0.subscribe()
     }
 }
@@ -46,7 +46,7 @@ fn is_recent(asked: &Instant) -> bool {
 /// ended, and its commit index is no lower.
 pub(super) fn folded(
     appends: impl Stream<Item = Append> + Unpin,
-    asked: watch::Receiver<Asked>,
+    asked: watch::Receiver<LastRequests>,
     member: NodeId,
 ) -> impl Stream<Item = Append> {
     // One timer serves the whole stream: postponing it is free, while starting one wakes the thread that waits for I/O.

@@ -28,7 +28,7 @@ use super::{
 use crate::base::{
     codec::{
         LogCodecError,
-        message::{End, Envelope, PEER_VERSION, PEER_VERSION_MIN},
+        message::{Endpoint, Envelope, PEER_VERSION, PEER_VERSION_MIN},
     },
     types::Member,
 };
@@ -101,13 +101,13 @@ impl PeerConnections {
     }
 
     /// A client for exactly this address, with separate connections.
-    pub(crate) fn probe(&self, cluster_id: ClusterId, from: End, to: End, address: &str) -> MemberClient {
+    pub(crate) fn probe(&self, cluster_id: ClusterId, from: Endpoint, to: Endpoint, address: &str) -> MemberClient {
         Self::new(Arc::clone(&self.net), BTreeMap::new()).member(cluster_id, from, to, address)
     }
 
     /// A client for the node `to` at `address`. If `to` names a member's disk, that member's current address is used
     /// instead. A changed address gets new connections.
-    pub(crate) fn member(&self, cluster_id: ClusterId, from: End, to: End, address: &str) -> MemberClient {
+    pub(crate) fn member(&self, cluster_id: ClusterId, from: Endpoint, to: Endpoint, address: &str) -> MemberClient {
         let routes = self.routes.lock();
         let route = routes.get(&to.node_id).filter(|member| member.disk_id == to.disk_id);
         let address = route.map_or(address, |member| member.peer_addr.as_str());
@@ -139,8 +139,8 @@ impl PeerConnections {
 pub(crate) struct MemberClient {
     links: Arc<Links>,
     cluster_id: ClusterId,
-    pub from: End,
-    pub to: End,
+    pub from: Endpoint,
+    pub to: Endpoint,
 }
 
 /// Declares methods for unary RPCs.

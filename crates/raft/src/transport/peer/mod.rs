@@ -16,7 +16,7 @@ use tonic::Status;
 
 use crate::base::codec::{
     LogCodecError,
-    message::{End, Envelope},
+    message::{Endpoint, Envelope},
 };
 
 /// The generated code of the service.
@@ -28,7 +28,7 @@ pub(crate) mod generated {
 pub(crate) use generated::Frame;
 
 /// Wraps `body` in an envelope. Both ends must support `version`.
-pub(crate) fn frame(version: u8, cluster_id: ClusterId, from: End, to: End, body: Bytes) -> Frame {
+pub(crate) fn frame(version: u8, cluster_id: ClusterId, from: Endpoint, to: Endpoint, body: Bytes) -> Frame {
     let envelope = Envelope { version, cluster_id, from, to };
     Frame { envelope: envelope.encode(), body }
 }

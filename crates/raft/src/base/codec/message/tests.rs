@@ -24,7 +24,7 @@ fn id(index: u64) -> LogId {
 }
 
 fn envelope() -> Envelope {
-    let end = |node_id, disk| End { node_id, disk_id: DiskId([disk; 16]) };
+    let end = |node_id, disk| Endpoint { node_id, disk_id: DiskId([disk; 16]) };
     Envelope { version: PEER_VERSION, cluster_id: ClusterId([0xc1; 16]), from: end(1, 0xd1), to: end(2, 0xd2) }
 }
 
@@ -125,17 +125,17 @@ fn samples() -> Vec<(&'static str, Bytes)> {
         ("promise granted", granted.encode()),
         ("promise refused", unwilling.encode()),
         ("propose", encode_propose(left, &[Bytes::from_static(b"one"), Bytes::from_static(b"two")])),
-        ("proposed", Told::<(u64, Answers)>::Done((11, vec![Err(refused.clone())])).encode()),
-        ("barrier", Asked::Barrier.encode(left)),
-        ("tick", Asked::Tick { to: Time(5) }.encode(left)),
-        ("told", Told::<Reached>::Done((11, Time(5))).encode()),
-        ("told refused", Told::<Reached>::Refused(refused).encode()),
-        ("told not leader", Told::<Reached>::NotLeader(Some(3)).encode()),
+        ("proposed", LeaderResponse::<(u64, Answers)>::Done((11, vec![Err(refused.clone())])).encode()),
+        ("barrier", LeaderRequest::Barrier.encode(left)),
+        ("tick", LeaderRequest::Tick { to: Time(5) }.encode(left)),
+        ("told", LeaderResponse::<Reached>::Done((11, Time(5))).encode()),
+        ("told refused", LeaderResponse::<Reached>::Refused(refused).encode()),
+        ("told not leader", LeaderResponse::<Reached>::NotLeader(Some(3)).encode()),
     ];
     samples.extend(
         changes()
             .into_iter()
-            .map(|(name, change)| (name, Asked::Change { change, actor: "file:1".into() }.encode(left))),
+            .map(|(name, change)| (name, LeaderRequest::Change { change, actor: "file:1".into() }.encode(left))),
     );
     samples
 }
@@ -175,14 +175,21 @@ fn messages_round_trip() {
     assert_eq!(Promise::decode(&bytes("promise file")).unwrap(), promise());
     let (left, commands) = decode_propose(&bytes("propose")).unwrap();
     assert_eq!((left, commands.len(), &commands[1][..]), (Duration::from_millis(2500), 2, &b"two"[..]));
-    let told = Told::<Reached>::decode(&bytes("told")).unwrap();
-    assert_eq!(told, Told::Done((11, Time(5))));
-    assert_eq!(Told::<Reached>::decode(&bytes("told not leader")).unwrap(), Told::NotLeader(Some(3)));
+    let told = LeaderResponse::<Reached>::decode(&bytes("told")).unwrap();
+    assert_eq!(told, LeaderResponse::Done((11, Time(5))));
+    assert_eq!(
+        LeaderResponse::<Reached>::decode(&bytes("told not leader")).unwrap(),
+        LeaderResponse::NotLeader(Some(3))
+    );
     assert!(
-        matches!(Told::<(u64, Answers)>::decode(&bytes("proposed")).unwrap(), Told::Done((11, answers)) if answers.len() == 1)
+        matches!(LeaderResponse::<(u64, Answers)>::decode(&bytes("proposed")).unwrap(), LeaderResponse::Done((11, answers)) if answers.len() == 1)
     );
     for (name, change) in changes() {
-        assert_eq!(Asked::decode(&bytes(name)).unwrap().1, Asked::Change { change, actor: "file:1".into() }, "{name}");
+        assert_eq!(
+            LeaderRequest::decode(&bytes(name)).unwrap().1,
+            LeaderRequest::Change { change, actor: "file:1".into() },
+            "{name}"
+        );
     }
 }
 
@@ -242,9 +249,9 @@ fn decode_all(bytes: &Bytes) -> bool {
         AskPromise::decode(bytes).is_ok(),
         PromiseAnswer::decode(bytes).is_ok(),
         decode_propose(bytes).is_ok(),
-        Asked::decode(bytes).is_ok(),
-        Told::<Reached>::decode(bytes).is_ok(),
-        Told::<(u64, Answers)>::decode(bytes).is_ok(),
+        LeaderRequest::decode(bytes).is_ok(),
+        LeaderResponse::<Reached>::decode(bytes).is_ok(),
+        LeaderResponse::<(u64, Answers)>::decode(bytes).is_ok(),
     ];
     all.contains(&true)
 }
