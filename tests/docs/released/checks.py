@@ -40,18 +40,18 @@ def checks_of(example: Example) -> list[Check]:
         return [sessions.find_quotation if language == "python" else sessions.follow_readme]
     if page == "docs/reference/cli.md":
         return [settings.compare_help]
-    if language == "python" and page.startswith("clients/"):
+    if language == "python" and page.startswith(("clients/", "docs/reference/python.md")):
         return [programs.type_python, programs.run_python]
     if re.match(r"# [\w-]+\.(py|toml|sh)\n", example.text):
         return [sessions.follow_console]  # The page's commands use this file.
-    if language == "ini" and example.text.startswith("SEMEL_"):
+    if language == "ini" and example.text.lstrip().startswith("SEMEL_"):
         return [settings.load_variables]
     return [BY_LANGUAGE[language]] if language in BY_LANGUAGE else []
 
 
 def is_code(example: Example) -> bool:
-    """A diagram is not, and uWSGI's own settings don't depend on Semel."""
-    return example.language != "text" and not example.text.startswith("[uwsgi]")
+    """A diagram or a diff is not, and uWSGI's own settings don't depend on Semel."""
+    return example.language not in ("text", "diff") and not example.text.startswith("[uwsgi]")
 
 
 def run_check(box: Sandbox, check: Check, manual: Manual, page: str) -> None:

@@ -18,6 +18,12 @@ from manual import RELEASE, VERSION, Page
 
 #: The exit status of each command that a page shows failing. All others must succeed.
 STATUSES = {"charge 2> /dev/null": 1}
+#: The same, by the start of the output that the page shows, because the tutorial repeats a command until it succeeds.
+STATUSES_BY_OUTPUT = {
+    "semel: not run: conflict": 65,
+    "semel: not run: an earlier run is indeterminate": 69,
+    "semel: the command was killed by signal 9": 137,
+}
 #: Members of a problem that are for people.
 WORDING = ("title", "detail")
 #: For the Rust examples of other pages. With them, all Rust projects share one build.
@@ -69,6 +75,13 @@ class Session(console.Page):
         return is_wording and Counter(facts(expected)) <= Counter(words_of(printed))
 
 
+def status_of(command: str, expected: list[str]) -> int:
+    """The exit status that a command must have, if its page shows this output."""
+    shown = "\n".join(expected)
+    statuses = (status for start, status in STATUSES_BY_OUTPUT.items() if shown.startswith(start))
+    return STATUSES.get(command, next(statuses, 0))
+
+
 def follow_console(_: Sandbox, page: Page) -> None:
     with closing(Session(page.path)) as session:
         for example in page:
@@ -76,7 +89,8 @@ def follow_console(_: Sandbox, page: Page) -> None:
                 for command, expected in commands:
                     session.status = 0
                     session.compare(command, expected, printed := session.run(command))
-                    assert session.status == STATUSES.get(command, 0), f"$ {command}\nexits {session.status}: {printed}"
+                    status = status_of(command, expected)
+                    assert session.status == status, f"$ {command}\nexits {session.status}: {printed}"
 
 
 def follow(box: Sandbox, followed: list[Block]) -> Reader:

@@ -57,7 +57,8 @@ def load_variables(box: Sandbox, page: Page) -> None:
     [secrets] = re.findall(r"for name in ([A-Z_ ]+);", page.path.read_text())
     env = {f"SEMEL_{name}": base64.b64encode(os.urandom(32)).decode() for name in secrets.split()}
     for example in page:
-        box.run("serve", "--print-config", status=0, **env, **dict(re.findall(r"(?m)^(SEMEL_\w+)=(.*)", example.text)))
+        variables = dict(re.findall(r"(?m)^ *(SEMEL_\w+)=(.*)", example.text))
+        box.run("serve", "--print-config", status=0, **env, **variables)
 
 
 def load_yaml(box: Sandbox, page: Page) -> None:
