@@ -1,6 +1,6 @@
-//! `manifest.json`: what a backup holds, for people and for whoever reads it back.
+//! The backup manifest, `manifest.json`: lists a backup's origin, parts and checksums.
 //!
-//! There is one spelling for every content, so that a changed byte shows even where it changes no meaning.
+//! It has one canonical form, so that a changed byte is detected even if it doesn't change the meaning.
 
 use semel_core::{
     id::{ClusterId, LineageId, Position, Time, hex},
@@ -21,13 +21,13 @@ pub fn part_name(number: usize) -> String {
     format!("part-{number:06}")
 }
 
-/// The number of the part of this name; none for other names.
+/// The number in a part's file name, or `None` for any other name.
 pub fn part_number(name: &str) -> Option<usize> {
     let number: usize = name.strip_prefix("part-")?.parse().ok()?;
     (part_name(number) == name && number < limits::BACKUP_PARTS_MAX).then_some(number)
 }
 
-/// A part as the manifest tells it; its name is its place.
+/// A part's entry in the manifest. Its file name follows from its position in the list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Part {
     /// Its length.
@@ -39,32 +39,32 @@ pub struct Part {
 /// What a backup holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
-    /// What it is a backup of.
+    /// The cluster and position that it was taken from.
     pub origin: Origin,
     /// Bytes of all parts.
     pub bytes: u64,
-    /// SHA-256 of the parts, joined.
+    /// The SHA-256 of the concatenated parts.
     pub sha256: [u8; 32],
     /// The parts in order.
     pub parts: Vec<Part>,
 }
 
-/// Why a text is no manifest.
+/// Why a text is not a valid manifest.
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
-    /// It is no JSON.
+    /// It is not valid JSON.
     #[error(transparent)]
     Json(#[from] semel_core::json::Error),
-    /// A member is missing, unknown or of another kind.
+    /// A member is missing, unknown or of the wrong type.
     #[error(transparent)]
     Field(#[from] FieldError),
     /// A newer release wrote it.
     #[error("format {0}")]
     Version(u64),
-    /// A member holds something that it never does.
+    /// A member has an invalid value.
     #[error("{0} has an invalid value")]
     Value(&'static str),
-    /// It says the same in another spelling.
+    /// It is not in canonical form.
     #[error("it was reformatted or edited after the backup")]
     Spelling,
 }
@@ -98,7 +98,7 @@ impl Manifest {
         Json::object(members).to_text() + "\n"
     }
 
-    /// The manifest of this text.
+    /// Parses a manifest.
     ///
     /// # Errors
     /// [`ManifestError`], for any text that [`Manifest::encode`] does not write.
@@ -140,13 +140,13 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// Sizes that add up, each within its bounds.
+    /// Checks that the parts' sizes are within their limits and add up to the total.
     fn check(&self) -> Result<(), ManifestError> {
         let in_bounds = |part: &Part| (1..=limits::BACKUP_PART_BYTES).contains(&part.bytes);
         if self.parts.is_empty() || !self.parts.iter().all(in_bounds) {
             return Err(ManifestError::Value("parts"));
         }
-        // At most BACKUP_PARTS_MAX parts of BACKUP_PART_BYTES: far below what a u64 holds.
+        // The sum can't overflow: there are at most BACKUP_PARTS_MAX parts of BACKUP_PART_BYTES.
         if self.parts.iter().map(|part| part.bytes).sum::<u64>() != self.bytes {
             return Err(ManifestError::Value("bytes"));
         }
@@ -154,7 +154,7 @@ impl Manifest {
     }
 }
 
-/// The digest of 64 hex digits.
+/// Parses a digest from 64 hex digits.
 pub fn parse_digest(text: &str) -> Option<[u8; 32]> {
     let (high, low) = text.split_at_checked(32)?;
     let mut digest = [0; 32];
@@ -172,7 +172,7 @@ pub fn time_text(time: Time) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
 }
 
-/// The time of an RFC 3339 text, cut to milliseconds; none before 1970.
+/// Parses an RFC 3339 time, truncated to milliseconds. Returns `None` if it is invalid or before 1970.
 pub fn parse_time(text: &str) -> Option<Time> {
     let at = OffsetDateTime::parse(text, &Rfc3339).ok()?;
     u64::try_from(at.unix_timestamp_nanos() / 1_000_000).ok().map(Time)

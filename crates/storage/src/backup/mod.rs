@@ -1,18 +1,17 @@
-//! A backup: the state of a cluster at one position, in a directory of plain files that outlives it.
+//! Full backups: the state of a cluster at one position, as a directory of regular files.
 //!
-//! - `FORMAT.md` draws the directory: `manifest.json` and the parts, which joined are one snapshot file.
-//! - [`source`] writes that file on a node, from a read view of its store, and reads it back.
-//! - [`parts`] puts it into parts as it arrives, and reads the parts as one file again.
-//! - [`manifest`] says what the directory holds; [`verify`](mod@verify) believes none of it before it has read every byte.
-//! - [`ring_merge`] joins a sealed backup and its key ring again.
-//! - [`ring`] is the file of root keys that goes beside a backup, never into it.
+//! - `FORMAT.md` describes the directory: `manifest.json`, and parts that concatenate to one snapshot file.
+//! - [`source`] writes that file on a node from a read view of its store, and verifies it.
+//! - [`parts`] splits it into parts as it arrives, and reads the parts as one file again.
+//! - [`manifest`] describes the directory's contents. [`verify`](mod@verify) checks that against every byte.
+//! - [`ring`] is the file of wrapped root keys, which is stored apart from the backup.
+//! - [`ring_merge`] merges an encrypted backup with its key ring for a restore.
 //!
 //! # Invariants
 //!
-//! - B1. A directory bears its final name only after every byte of it was read back and found whole.
-//! - B2. A backup is a whole state: every row of one position, but for what is a node's own and the key ring.
-//! - B3. What is read from a directory is opened without following a link, and its size is known to be in bounds before a
-//!   byte of it is read.
+//! - B1. A directory gets its final name only after every byte has been read back and verified.
+//! - B2. A backup is a complete state: every row at one position, except node-local rows and the key ring.
+//! - B3. A backup's files are opened without following links, and their sizes are checked before they are read.
 
 pub mod manifest;
 pub mod parts;
@@ -35,60 +34,60 @@ use crate::{
     store::{StoreError, engine::EngineError, snapshot::SnapshotError},
 };
 
-/// What a backup is a backup of.
+/// The cluster and position that a backup was taken from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Origin {
-    /// The lineage: kept by a restore.
+    /// The lineage id, which a restore preserves.
     pub lineage_id: LineageId,
-    /// The cluster that it was made of: a restore draws another.
+    /// The id of the source cluster. A restore generates a new one.
     pub cluster_id: ClusterId,
-    /// Where the state stands.
+    /// The position of the state.
     pub position: Position,
     /// Cluster time of the state.
     pub cluster_time: Time,
-    /// Whether the cluster's writes had ended for good: then nothing is missing in it.
+    /// Whether the cluster had permanently stopped taking writes, so that the backup lacks none.
     pub is_final: bool,
 }
 
-/// What is wrong with a place in a backup.
+/// A kind of corruption in a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum Flaw {
-    /// A name that no backup holds.
+    /// A file that doesn't belong in a backup.
     #[error("unexpected file: a backup contains only manifest.json and part-000000, part-000001 and so on")]
     Name,
-    /// A link, a directory or a device, where a file must be.
+    /// A link, a directory or a device in place of a regular file.
     #[error("not a regular file")]
     NotPlain,
-    /// It is missing.
+    /// A file is missing.
     #[error("the file is missing")]
     Missing,
-    /// It has another size than it may, or than the manifest says.
+    /// A file's size exceeds the limit, or differs from the manifest.
     #[error("the file has {found} bytes, expected {expected}")]
     Size {
-        /// What it has.
+        /// The actual size.
         found: u64,
-        /// What the manifest says, or the most there may be.
+        /// The size in the manifest, or the limit.
         expected: u64,
     },
-    /// The manifest is not what a manifest is.
+    /// The manifest can't be parsed.
     #[error("the manifest can't be read: {0}")]
     Manifest(String),
-    /// The manifest says something that is not so.
+    /// This member of the manifest, or of the snapshot's header, contradicts the rows.
     #[error("the manifest's {0} does not match the parts")]
     Differs(&'static str),
-    /// The SHA-256 of a file is another one.
+    /// A file's SHA-256 differs from the manifest.
     #[error("the SHA-256 does not match the manifest")]
     Checksum,
-    /// The parts, joined, are no whole snapshot.
+    /// The concatenated parts are not a valid snapshot file.
     #[error("{0}")]
     Snapshot(crate::store::snapshot::format::Damage),
-    /// A row that no backup holds.
+    /// A row that doesn't belong in a backup.
     #[error("it contains a node-local or key ring row, which a backup must not have")]
     Row,
     /// A row that this release can't read.
     #[error("a row can't be read: {0}")]
     Unreadable(CodecError),
-    /// The small state is missing, or of a cluster that was never formed.
+    /// The globals are missing, or are those of a cluster that was never initialized.
     #[error("it contains no initialized cluster")]
     Unformed,
     /// A newer release made it.
@@ -105,20 +104,20 @@ pub enum BackupError {
     /// The state can't be read.
     #[error("the state can't be read")]
     Store(#[from] StoreError),
-    /// The state can't be written down.
+    /// The snapshot file can't be written.
     #[error("the state can't be written")]
     Snapshot(#[from] SnapshotError),
     /// The node is in no cluster.
     #[error("there is no cluster to back up")]
     Unformed,
-    /// It is not what was written.
+    /// The backup is corrupt.
     #[error("{} at byte {offset}: {flaw}", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// Where.
+        /// The byte offset in the file.
         offset: u64,
-        /// What.
+        /// What is wrong there.
         flaw: Flaw,
     },
 }

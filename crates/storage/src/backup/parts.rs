@@ -1,4 +1,4 @@
-//! The parts of a backup: written as bytes arrive, and read as the one file that they are, joined.
+//! Multipart files: splits a backup into parts as its bytes arrive, and reads the parts as one file.
 
 use std::{
     io,
@@ -16,7 +16,7 @@ use super::{
 };
 use crate::disk::{Call, Disk, DiskError, File, Mode, OsDisk};
 
-/// Puts bytes into parts. Holds none of them.
+/// Splits a stream of bytes into part files, without buffering it.
 pub struct PartsWriter {
     dir: PathBuf,
     part_bytes: u64,
@@ -33,16 +33,16 @@ struct Current {
 }
 
 impl PartsWriter {
-    /// Begins in `dir`, or goes on behind what an earlier attempt has left there, which is read again for its hashes. What
-    /// a crash has torn shows when all of it is verified.
+    /// Starts writing in `dir`, or resumes after the parts of an earlier attempt, which are reread to compute their
+    /// hashes. If a crash has torn one, the final verification finds that.
     ///
     /// # Errors
-    /// The disk's.
+    /// A disk error.
     pub fn open(dir: &Path) -> Result<Self, BackupError> {
         Self::with_parts_of(dir, limits::BACKUP_PART_BYTES)
     }
 
-    /// With parts of another size: small backups of many parts are what tests cut and flip.
+    /// Like [`Self::open`] with another part size, so that tests can make small backups with many parts.
     pub(super) fn with_parts_of(dir: &Path, part_bytes: u64) -> Result<Self, BackupError> {
         let (dir, whole) = (dir.to_owned(), Sha256::new());
         let mut writer = Self { dir, part_bytes, done: Vec::new(), current: None, bytes: 0, whole };
@@ -50,7 +50,7 @@ impl PartsWriter {
         Ok(writer)
     }
 
-    /// Takes in the next part that is there, if there is one and it is not the last.
+    /// Hashes the next existing part, if there is one. Returns whether it was full, so that another may follow.
     fn found_part(&mut self) -> Result<bool, BackupError> {
         let path = self.dir.join(part_name(self.done.len()));
         let file = match OsDisk.open(&path, Mode::ReadWrite) {
@@ -78,7 +78,7 @@ impl PartsWriter {
         Ok(true)
     }
 
-    /// Bytes so far: where what comes next begins.
+    /// The number of bytes written so far, which is the offset to resume at.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -86,7 +86,7 @@ impl PartsWriter {
     /// Appends bytes.
     ///
     /// # Errors
-    /// The disk's; [`Flaw::Size`] beyond what a backup holds.
+    /// A disk error, or [`Flaw::Size`] if the backup exceeds its maximum size.
     pub fn append(&mut self, mut bytes: &[u8]) -> Result<(), BackupError> {
         while !bytes.is_empty() {
             let mut current = match self.current.take() {
@@ -121,16 +121,16 @@ impl PartsWriter {
 
     fn finish(&mut self, current: Current) -> Result<(), BackupError> {
         current.file.sync_data()?;
-        // It counts once it is read back: from the disk.
+        // Evict the part from the page cache, so that verification reads it from the disk.
         current.file.uncache(current.bytes);
         self.done.push(Part { bytes: current.bytes, sha256: current.hash.finalize().into() });
         Ok(())
     }
 
-    /// Syncs what is there. Answers the parts, and the SHA-256 of them joined.
+    /// Syncs the last part and the directory. Returns the parts, and the SHA-256 of their concatenation.
     ///
     /// # Errors
-    /// The disk's.
+    /// A disk error.
     pub fn end(mut self) -> Result<(Vec<Part>, [u8; 32]), BackupError> {
         if let Some(current) = self.current.take() {
             self.finish(current)?;
@@ -139,10 +139,10 @@ impl PartsWriter {
         Ok((self.done, self.whole.finalize().into()))
     }
 
-    /// Removes the parts in `dir`: what is fetched anew begins with none.
+    /// Removes the parts in `dir`, so that a download can start over.
     ///
     /// # Errors
-    /// The disk's.
+    /// A disk error.
     pub fn clear(dir: &Path) -> Result<(), BackupError> {
         for name in OsDisk.list(dir)?.iter().filter(|name| part_number(name).is_some()) {
             OsDisk.remove(&dir.join(name))?;
@@ -151,7 +151,7 @@ impl PartsWriter {
     }
 }
 
-/// The parts in a directory as one file that can be read. One part is open at a time.
+/// The parts in a directory as one read-only file. One part is open at a time.
 pub struct JoinedParts {
     dir: PathBuf,
     /// Where each part begins.
@@ -171,7 +171,7 @@ impl JoinedParts {
         Self { dir: dir.to_owned(), begins, bytes, open: Mutex::new(None) }
     }
 
-    /// The part that holds this byte, and the byte's place in it.
+    /// The part that holds the byte at `offset`, and the byte's offset in that part.
     pub fn place(&self, offset: u64) -> (PathBuf, u64) {
         let number = self.number(offset);
         (self.dir.join(part_name(number)), offset - self.begins.get(number).copied().unwrap_or(0))

@@ -1,6 +1,6 @@
-//! The file of root keys: what a backup leaves out, and without which its sealed fields stay shut.
+//! The key ring file: the wrapped root keys, which a backup leaves out. Without it, encrypted fields can't be read.
 //!
-//! A ring of a cluster that is not sealed has no keys.
+//! The ring of a cluster without encryption has no keys.
 
 use semel_core::{
     id::{LineageId, Position, Tenant, Time},
@@ -14,17 +14,17 @@ use sha2::{Digest, Sha256};
 
 const MAGIC: [u8; 8] = *b"semelrng";
 const VERSION: u8 = 1;
-/// The length that says that there is nothing.
+/// The length that marks an absent value.
 const ABSENT: u32 = u32::MAX;
 
-/// A tenant's place in the ring, or the cluster's own.
+/// The root key of one tenant, or of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RingEntry {
     /// The tenant; none for the cluster.
     pub tenant: Option<Tenant>,
-    /// Whether it can still be opened.
+    /// Whether the tenant is open or shredded.
     pub state: RingState,
-    /// Since when, ms since 1970.
+    /// When it entered that state, in milliseconds since 1970.
     pub at_ms: i64,
     /// Its root key: u32 wrapping id, nonce, ciphertext and tag.
     pub wrapped_root: Option<Vec<u8>>,
@@ -33,42 +33,42 @@ pub struct RingEntry {
 /// A key ring as it is exported.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ring {
-    /// Whose it is.
+    /// The lineage of its cluster.
     pub lineage_id: LineageId,
-    /// As of which position.
+    /// The position at which it was exported.
     pub position: Position,
     /// Its tenants, in order.
     pub entries: Vec<RingEntry>,
 }
 
-/// Why bytes are no key ring.
+/// Why bytes are not a valid key ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RingError {
-    /// It is larger than any.
+    /// It exceeds the size limit.
     #[error("too large to be a key ring")]
     TooLarge,
-    /// It begins otherwise.
+    /// It doesn't start with the magic bytes.
     #[error("not a key ring")]
     Magic,
     /// A newer release wrote it.
     #[error("it has version {0}; use a newer release of Semel to read it")]
     Version(u8),
-    /// It ends too early, or goes on behind its end.
+    /// It is truncated, or has trailing bytes.
     #[error("its length does not match its header")]
     Length,
-    /// A field holds something that it never does.
+    /// A field has an invalid value.
     #[error("its contents are invalid")]
     Value,
-    /// The checksum is another.
+    /// The checksum doesn't match.
     #[error("checksum mismatch")]
     Checksum,
 }
 
 impl RingEntry {
-    /// As it stands in the state.
+    /// Converts the entry to the form that the replicated state holds.
     ///
     /// # Errors
-    /// [`RingError::Value`] where its root key has no such shape.
+    /// [`RingError::Value`] if its root key or time is malformed.
     pub fn stored(&self) -> Result<StoredEntry, RingError> {
         let root = self.wrapped_root.as_ref().map(|bytes| {
             let (id, rest) = bytes.split_first_chunk::<4>().ok_or(RingError::Value)?;
@@ -109,7 +109,7 @@ impl Ring {
         bytes
     }
 
-    /// The ring of these bytes.
+    /// Parses a key ring file.
     ///
     /// # Errors
     /// [`RingError`].
@@ -158,7 +158,7 @@ fn length(bytes: usize) -> [u8; 4] {
     u32::try_from(bytes).expect("a ring is bounded far below 4 GiB").to_be_bytes()
 }
 
-/// What is left to be read.
+/// The unread rest of the input.
 struct Left<'a>(&'a [u8]);
 
 impl Left<'_> {

@@ -1,5 +1,5 @@
-//! How a sealed backup and a key ring become one state again: the ring's rows take their place among the backup's, and a
-//! tenant that the ring can't open is closed before anything is served.
+//! Merges an encrypted backup with a key ring for a restore. The ring's rows are inserted among the backup's, and a
+//! tenant whose root key is gone is closed before anything is served.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,19 +16,19 @@ use semel_records::{
 
 use super::ring::{Ring, RingError};
 
-/// What a backup holds of keys: all but the ring.
+/// The encryption metadata in a backup, which is everything but the key ring.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keys {
-    /// Which keys there are, and the data keys, wrapped. Its ring is empty.
+    /// The list of key-encryption keys, and the wrapped data keys. Its ring is empty.
     pub table: KeyTable,
-    /// Tenants whose fields are sealed, and which are open.
+    /// Open tenants whose fields are encrypted.
     pub tenants: BTreeSet<Tenant>,
-    /// Tenants that are open and have no keys: the cluster was sealed later than they were opened, or never.
+    /// Open tenants without keys, because encryption was enabled after they were opened, or never.
     pub bare: BTreeSet<Tenant>,
 }
 
 impl Keys {
-    /// Takes note of a row of the backup.
+    /// Collects any key or tenant information from a row of the backup.
     pub(super) fn see(&mut self, key: &StoreKey, value: &[u8]) -> Result<(), codec::CodecError> {
         if let Some(row) = KeyRow::read(key, value)? {
             self.table.put(row);
@@ -44,13 +44,13 @@ impl Keys {
     }
 }
 
-/// Why a backup and a key ring do not fit.
+/// Why a backup and a key ring do not match.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyringError {
-    /// The backup is sealed, and there is no ring.
+    /// The backup is encrypted, and no ring was given.
     #[error("the backup is encrypted; pass --keyring with a key ring exported with this backup or later")]
     Needed,
-    /// The ring is another cluster's.
+    /// The ring belongs to another cluster.
     #[error("the key ring belongs to a different cluster")]
     Lineage,
     /// The ring does not hold the cluster's own root key.
@@ -68,12 +68,12 @@ pub enum KeyringError {
              through a running node that has that key, or pass its key file with --keys"
     )]
     Unknown(u32),
-    /// A root key of the ring has no such shape.
+    /// An entry of the ring is malformed.
     #[error(transparent)]
     Ring(#[from] RingError),
 }
 
-/// Tenants by name, the first few of them.
+/// A list of tenants, of which only the first few are displayed.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Names(Vec<Tenant>);
 
@@ -88,19 +88,21 @@ impl std::fmt::Display for Names {
     }
 }
 
-/// The rows that a ring adds to a backup, and what it closes.
+/// The rows that a ring adds to a backup, and the tenants that it closes.
 #[derive(Clone, Debug, Default)]
 pub struct RingMerge {
-    /// The keys of the whole state.
+    /// The key table of the restored state.
     pub table: KeyTable,
     closed: BTreeSet<Tenant>,
-    /// Those of them that were open in the backup: their end is told of here first.
+    /// The closed tenants that were still open in the backup, and so need a closing row.
     closed_here: BTreeSet<Tenant>,
 }
 
 impl RingMerge {
-    /// Judges a ring by what a backup holds. `held` are the key-encryption keys at hand: the ring may be of after another one
-    /// than the backup knows has taken over. `now` is when tenants that the ring lacks are closed.
+    /// Checks a ring against a backup's keys, and prepares the merge.
+    ///
+    /// `held` lists this node's key-encryption keys, because a newer ring may be wrapped by one that the backup doesn't
+    /// know. With `close_missing`, tenants that the ring lacks are closed at the time `now`.
     ///
     /// # Errors
     /// [`KeyringError`].
@@ -137,7 +139,7 @@ impl RingMerge {
         for (tenant, entry) in entries {
             let is_open = entry.state == RingState::Open && entry.root.is_some();
             match &tenant {
-                // Opened after the backup: a root key without anything under it.
+                // This tenant was opened after the backup, so its root key has nothing to decrypt.
                 Some(tenant) if is_open && !keys.tenants.contains(tenant) => continue,
                 Some(tenant) if !is_open => {
                     joining.table.put(KeyRow::Data(Some(tenant.clone()), None));
@@ -150,7 +152,8 @@ impl RingMerge {
         Ok(joining)
     }
 
-    /// A backup of before the cluster was sealed: what the ring says was shredded later is closed all the same.
+    /// The merge for a backup from before encryption was enabled. Tenants that the ring shows as shredded are still
+    /// closed.
     fn of_clear(keys: &Keys, ring: Option<&Ring>) -> Result<Self, KeyringError> {
         let mut joining = Self::default();
         for entry in ring.into_iter().flat_map(|ring| &ring.entries) {
@@ -163,7 +166,7 @@ impl RingMerge {
         Ok(joining)
     }
 
-    /// Closes a tenant. What the backup holds of one that was open is deleted by the cluster that comes of it.
+    /// Closes a tenant. If it was open in the backup, the restored cluster deletes its rows.
     fn close(&mut self, keys: &Keys, tenant: &Tenant, at: Time) {
         self.closed.insert(tenant.clone());
         if keys.tenants.contains(tenant) || keys.bare.contains(tenant) {
@@ -176,7 +179,7 @@ impl RingMerge {
         }
     }
 
-    /// The rows of the backup with those of the ring in their places, and what is closed closed.
+    /// Merges the ring's rows into the backup's in key order, and strips the keys and tokens of closed tenants.
     pub fn rows<E: Send + 'static>(
         &self,
         rows: impl Iterator<Item = Result<(Bytes, Bytes), E>> + Send + 'static,
@@ -188,14 +191,14 @@ impl RingMerge {
             .chain(closings)
             .map(|row| {
                 let (key, value) = row.stored();
-                (key.encode().into(), value.expect("a place of the ring is stored"))
+                (key.encode().into(), value.expect("ring and closing rows always have a value"))
             })
             .collect();
         let sealing_key = StoreKey::Meta(META_SEALING.into()).encode();
         let (closed, sealing) =
             (self.closed.clone(), self.table.sealing.as_ref().map(|sealing| codec::encode(&**sealing)));
         let mut rows = rows.filter_map(move |row| match row {
-            // By which keys root keys are wrapped, the ring says.
+            // The ring determines which key-encryption keys wrap the root keys, so replace the backup's list.
             Ok((key, _)) if key[..] == sealing_key[..] => sealing.clone().map(|value| Ok((key, value))),
             Ok((key, value)) => still(&closed, key, value).map(Ok),
             Err(error) => Some(Err(error)),
@@ -217,7 +220,8 @@ impl RingMerge {
     }
 }
 
-/// The keys that these root keys are wrapped by, each with its check; the cluster's own says which one wraps from now on.
+/// The key-encryption keys that wrap these root keys, with their check values. `current` is the one that wraps the
+/// cluster's own.
 fn wrapped_by(
     entries: &BTreeMap<Option<Tenant>, RingEntry>,
     current: u32,
@@ -229,14 +233,14 @@ fn wrapped_by(
     Ok(Sealing { current, keys: keys? })
 }
 
-/// A row as it is restored; none where it goes.
+/// A row as it is restored, or `None` if it is dropped because its tenant is closed.
 fn still(closed: &BTreeSet<Tenant>, key: Bytes, value: Bytes) -> Option<(Bytes, Bytes)> {
     if closed.is_empty() {
         return Some((key, value));
     }
     match StoreKey::decode(&key) {
         Ok(StoreKey::DataKeys(Some(tenant))) if closed.contains(&tenant) => None,
-        // Nobody is let in by what can't be opened.
+        // Drop a closed tenant's tokens. Their scopes can't be decrypted, so they must not authenticate anyone.
         Ok(StoreKey::Token(_)) => {
             let token = codec::decode::<Token>(&value).ok();
             let is_closed = token.and_then(|token| token.tenant).is_some_and(|tenant| closed.contains(&tenant));
@@ -244,7 +248,7 @@ fn still(closed: &BTreeSet<Tenant>, key: Bytes, value: Bytes) -> Option<(Bytes, 
         }
         Ok(StoreKey::Tenant(tenant)) if closed.contains(&tenant) => match codec::decode::<TenantState>(&value) {
             Ok(state) => Some((key, codec::encode(&TenantState { closed: true, index_key: no_key(), ..state }))),
-            // Every row was read before.
+            // Verification has already decoded every row, so this doesn't happen.
             Err(_) => Some((key, value)),
         },
         _ => Some((key, value)),

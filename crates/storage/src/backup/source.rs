@@ -1,4 +1,4 @@
-//! A backup as a node writes it down: one file, from a read view of its store, while the cluster goes on.
+//! Online backup on a node: writes one file from a read view of the store, while the cluster keeps serving.
 
 use std::{path::Path, sync::Arc};
 
@@ -27,10 +27,10 @@ use crate::{
     },
 };
 
-/// A backup that lies on a node, whole, to be fetched.
+/// A verified backup file on a node, ready to be downloaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Written {
-    /// What it is a backup of.
+    /// The cluster and position that it was taken from.
     pub origin: Origin,
     /// Its length.
     pub bytes: u64,
@@ -38,15 +38,16 @@ pub struct Written {
     pub sha256: [u8; 32],
 }
 
-/// Whether a row belongs into a backup: all but what is a node's own and the key ring (B2).
+/// Whether a row belongs in a backup. All do, except node-local rows and the key ring (B2).
 pub(super) fn belongs(key: &[u8]) -> bool {
     !dump::is_local(key) && key.first() != Some(&KEY_RING)
 }
 
-/// Writes `view` to the new file `path`, syncs it, and reads all of it back. `told` hears the bytes of rows so far.
+/// Writes `view` to the new file `path`, syncs it and verifies it. `told` is called with the bytes of rows written so
+/// far.
 ///
 /// # Errors
-/// Of the view or the disk; what was written is left for the caller to remove.
+/// An error of the view or the disk. The caller must remove the partial file.
 pub fn write(disk: &dyn Disk, path: &Path, view: View, told: &mut dyn FnMut(u64)) -> Result<Written, BackupError> {
     let (origin, _) = write_view(disk.open(path, Mode::CreateNew)?, view, told)?;
     let (_, bytes) = read::verify(disk, path)?;
@@ -64,7 +65,7 @@ pub fn stream(file: Arc<dyn File>, view: View, told: &mut dyn FnMut(u64)) -> Res
     Ok((origin, Ring::of(origin.lineage_id, origin.position, &keys)))
 }
 
-/// Also returns the rows that a backup leaves out.
+/// Writes `view` as a snapshot file. Also returns the rows that a backup leaves out.
 fn write_view(file: Arc<dyn File>, view: View, told: &mut dyn FnMut(u64)) -> Result<(Origin, Vec<Row>), BackupError> {
     let formed = view.globals.formed.clone().ok_or(BackupError::Unformed)?;
     let meta = SnapshotMeta {
@@ -109,7 +110,7 @@ fn write_view(file: Arc<dyn File>, view: View, told: &mut dyn FnMut(u64)) -> Res
 /// The SHA-256 of a file.
 ///
 /// # Errors
-/// The disk's.
+/// A disk error.
 pub fn digest(disk: &dyn Disk, path: &Path) -> Result<[u8; 32], BackupError> {
     let file = disk.open(path, Mode::Read)?;
     let (mut hash, mut offset, bytes) = (Sha256::new(), 0, file.len()?);

@@ -1,5 +1,4 @@
-//! Reads a backup to its last byte and believes nothing else: names, sizes, checksums, rows, and what the manifest says of
-//! them.
+//! Backup verification: reads every byte, and checks names, sizes, checksums and rows against the manifest.
 
 use std::{path::Path, sync::Arc};
 
@@ -30,32 +29,32 @@ use crate::{
     store::snapshot::{SnapshotError, SnapshotMeta, read::SnapshotRows},
 };
 
-/// A backup that was read to its end and found whole.
+/// A backup that has been read in full and is intact.
 #[derive(Debug)]
 pub struct Verified {
-    /// What it holds.
+    /// Its manifest.
     pub manifest: Manifest,
-    /// Its small state.
+    /// Its globals.
     pub globals: Globals,
-    /// What it holds of keys.
+    /// Its encryption metadata.
     pub keys: Keys,
 }
 
-/// What the rows of a backup say of the whole.
+/// A summary of a backup, derived from its rows.
 #[derive(Clone, Debug)]
 pub struct Content {
-    /// What it is a backup of.
+    /// The cluster and position that it was taken from.
     pub origin: Origin,
-    /// Its small state.
+    /// Its globals.
     pub globals: Globals,
-    /// What it holds of keys.
+    /// Its encryption metadata.
     pub keys: Keys,
 }
 
-/// Reads the backup in `dir` to its end. `told` hears the bytes read so far, each of which is read twice.
+/// Verifies the backup in `dir`, which reads every byte twice. `told` is called with the bytes read so far.
 ///
 /// # Errors
-/// [`BackupError::Damaged`] with the first thing that is not as it was written; the disk's.
+/// [`BackupError::Damaged`] for the first failed check, or a disk error.
 pub fn verify(dir: &Path, told: &mut dyn FnMut(u64)) -> Result<Verified, BackupError> {
     let manifest = read_manifest(dir)?;
     check_names(dir, &manifest)?;
@@ -94,7 +93,7 @@ pub fn verify(dir: &Path, told: &mut dyn FnMut(u64)) -> Result<Verified, BackupE
     }
 }
 
-/// The parts of a backup as the one file that they are.
+/// The parts of a backup as one read-only file.
 pub fn joined(dir: &Path, manifest: &Manifest) -> JoinedParts {
     JoinedParts::new(dir, manifest.parts.iter().map(|part| part.bytes))
 }
@@ -134,7 +133,7 @@ fn read_manifest(dir: &Path) -> Result<Manifest, BackupError> {
     })
 }
 
-/// Every name is one that a backup holds, and every part has the size that the manifest says.
+/// Checks that the directory has no unexpected file, and that every part has the size in the manifest.
 fn check_names(dir: &Path, manifest: &Manifest) -> Result<(), BackupError> {
     for (name, kind) in OsDisk.entries(dir)? {
         let path = dir.join(&name);
@@ -157,10 +156,10 @@ fn check_names(dir: &Path, manifest: &Manifest) -> Result<(), BackupError> {
     Ok(())
 }
 
-/// Reads the rows of a backup's one file to their end.
+/// Reads and decodes all rows of a backup's snapshot file.
 ///
 /// # Errors
-/// [`BackupError::Damaged`], with the place in that file.
+/// [`BackupError::Damaged`], with the offset in that file.
 pub fn check_rows(file: Arc<dyn File>, told: &mut dyn FnMut(u64)) -> Result<Content, BackupError> {
     let path = file.path().to_owned();
     let mut rows = SnapshotRows::of(file).map_err(in_snapshot)?.verifying();
@@ -243,7 +242,7 @@ fn in_snapshot(error: SnapshotError) -> BackupError {
     }
 }
 
-/// Of a place in the joined file, the part and the place in it.
+/// Translates an error's offset in the concatenated file into a part and an offset in it.
 fn placed(error: BackupError, joined: &JoinedParts) -> BackupError {
     match error {
         BackupError::Damaged { path, offset, flaw } if path == joined.path() => {

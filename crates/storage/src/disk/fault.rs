@@ -1,12 +1,15 @@
-//! A disk in memory that has bad days on demand.
+//! An in-memory disk with deterministic fault injection.
 //!
-//! It keeps, for every file, the bytes that are durable and the writes that no sync has covered yet, and for every
-//! directory the names that no sync of the directory has covered yet. A crash keeps the first and any part of the
-//! second. Everything it does follows from the calls and the seeds: two runs of the same calls see the same disk.
+//! For every file it keeps the durable bytes and the unsynced writes, and for every directory the unsynced changes of
+//! names. A crash keeps what is durable and any part of the rest. The same calls and seeds always give the same disk.
 //!
-//! What it models more harshly than most disks: unsynced writes survive in any subset, also within a sector; a failed
-//! sync dooms the writes it should have covered, so that a later sync that succeeds doesn't make them durable; a failed
-//! write leaves half of itself. What it models more kindly: a directory that was created or renamed is durable at once.
+//! It is harsher than most real disks in three ways:
+//!
+//! - Any subset of the unsynced writes can survive, even part of a sector.
+//! - A failed sync *dooms* the writes that it should have covered: a later successful sync doesn't make them durable.
+//! - A failed write leaves half of its data behind.
+//!
+//! It is more lenient in one way: creating or renaming a directory is durable at once.
 
 mod content;
 mod state;
@@ -22,14 +25,14 @@ use state::{Admission, State};
 
 use super::{Call, Disk, DiskError, File, Lock, Mode};
 
-/// What a call that was chosen to fail does.
+/// How an injected failure behaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failure {
-    /// Answers EIO. A write has done half of its work; a sync has doomed what it should have covered.
+    /// Returns EIO. A write leaves half of its data, and a sync dooms the writes that it should have covered.
     Eio,
-    /// Answers ENOSPC, in the same way.
+    /// Returns ENOSPC, with the same side effects.
     Enospc,
-    /// Doesn't return until [`FaultDisk::release`]; then does its work.
+    /// Blocks until [`FaultDisk::release`], and then succeeds.
     Hang,
 }
 
@@ -38,11 +41,11 @@ pub enum Failure {
 pub enum Crash {
     /// Nothing: the power failed before the cache was written back.
     LoseUnsynced,
-    /// All of it: the process was killed, the machine lived.
+    /// Everything, as if only the process had been killed.
     KeepUnsynced,
-    /// The first so many bytes of what was written, in the order of the calls, and all names.
+    /// This many bytes of the unsynced writes, in the order of the calls, and all names.
     KeepBytes(u64),
-    /// Any subset, in pieces of sectors and now and then of bytes, chosen by the seed.
+    /// A random subset, chosen by the seed: mostly whole sectors, and sometimes parts of one.
     Tear(u64),
 }
 
@@ -89,7 +92,7 @@ impl FaultDisk {
         self.shared.state.lock().plan(Some(call), Some(part.to_owned()), nth, failure);
     }
 
-    /// Forgets the failures that have not fired.
+    /// Cancels the planned failures that have not fired.
     pub fn heal(&self) {
         self.shared.state.lock().plans.clear();
     }
@@ -117,31 +120,31 @@ impl FaultDisk {
         }
     }
 
-    /// Lets every call that hangs go on.
+    /// Unblocks every hanging call.
     pub fn release(&self) {
         self.shared.state.lock().release();
         self.shared.changed.notify_all();
     }
 
-    /// Bounds the bytes of all files together: growing beyond it answers ENOSPC. `None` is no bound.
+    /// Limits the total size of all files. Growing beyond it fails with ENOSPC. `None` means no limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.shared.state.lock().capacity = bytes;
     }
 
-    /// The machine crashes and is back: locks are gone, and every handle opened before fails from now on.
+    /// Simulates a crash and reboot of the machine. Locks are released, and all open handles fail from then on.
     pub fn crash(&self, how: Crash) {
         self.shared.state.lock().crash(how);
         self.shared.changed.notify_all();
     }
 
-    /// The process ends and the machine lives: locks are gone and handles fail, but everything written is still there,
-    /// synced or not, as the next process reads it.
+    /// Simulates a crash of the process only. Locks are released and open handles fail, but the next process can read
+    /// everything that was written, synced or not.
     pub fn crash_process(&self) {
         self.shared.state.lock().crash_process();
         self.shared.changed.notify_all();
     }
 
-    /// Another disk that holds what a crash at this moment would leave; this one goes on.
+    /// Returns a copy of the disk as a crash at this moment would leave it. This disk is unaffected.
     pub fn crashed(&self, how: Crash) -> Self {
         let copy = self.copy();
         copy.crash(how);
@@ -153,8 +156,8 @@ impl FaultDisk {
         Self::of(self.shared.state.lock().copy())
     }
 
-    /// Goes back to the content that another disk has now: a backup put back, a virtual machine rolled back. Handles
-    /// opened before fail.
+    /// Replaces the contents with those of another disk, as when a backup is restored or a virtual machine is rolled
+    /// back. Open handles fail afterwards.
     pub fn roll_back(&self, to: &Self) {
         let copy = to.shared.state.lock().copy();
         self.shared.state.lock().become_like(copy);
@@ -176,7 +179,7 @@ impl FaultDisk {
         self.shared.state.lock().paths()
     }
 
-    /// Turns one bit of a file over, durably, as a bad cell does. Returns false where there is no such byte.
+    /// Flips one bit of a file, on the disk and in the page cache. Returns false if there is no such byte.
     pub fn flip_bit(&self, path: impl AsRef<Path>, offset: u64, bit: u8) -> bool {
         self.shared.state.lock().damage(path.as_ref(), |bytes| match bytes.get_mut(offset as usize) {
             Some(byte) => {
@@ -187,13 +190,13 @@ impl FaultDisk {
         })
     }
 
-    /// Turns one bit over on the disk alone: readers see it after [`File::uncache`], or a crash. Returns false where no such byte
-    /// is synced.
+    /// Flips one bit on the disk but not in the page cache, so readers see it only after [`File::uncache`] or a crash.
+    /// Returns false if no such byte has been synced.
     pub fn flip_bit_beneath_cache(&self, path: impl AsRef<Path>, offset: u64, bit: u8) -> bool {
         self.shared.state.lock().flip_durable(path.as_ref(), offset as usize, 1 << (bit % 8))
     }
 
-    /// Writes over a part of a file, durably, behind everyone's back. Returns false where the file is shorter.
+    /// Corrupts a part of a file, on the disk and in the page cache. Returns false if the file is too short.
     pub fn overwrite(&self, path: impl AsRef<Path>, offset: u64, with: &[u8]) -> bool {
         let from = offset as usize;
         self.shared.state.lock().damage(path.as_ref(), |bytes| match bytes.get_mut(from..from + with.len()) {
@@ -205,7 +208,7 @@ impl FaultDisk {
         })
     }
 
-    /// Cuts a file, durably, behind everyone's back. Returns false where there is no such file.
+    /// Truncates a file, on the disk and in the page cache. Returns false if there is no such file.
     pub fn cut(&self, path: impl AsRef<Path>, len: u64) -> bool {
         self.shared.state.lock().damage(path.as_ref(), |bytes| {
             bytes.truncate(len as usize);
@@ -213,7 +216,7 @@ impl FaultDisk {
         })
     }
 
-    /// Counts a call, waits while it's chosen to hang, and says whether it's chosen to fail.
+    /// Counts a call, blocks if it is planned to hang, and returns the failure that is planned for it, if any.
     fn enter(
         &self,
         call: Call,
@@ -330,7 +333,7 @@ impl Disk for FaultDisk {
         Ok(Box::new(FaultLock { disk: self.clone(), path: path.to_owned(), life: state.life }))
     }
 
-    /// Not counted, and never chosen to fail: it is asked now and then, and who counts calls counts what is done.
+    /// This call is neither counted nor failed. It is polled periodically, which would disturb tests that count calls.
     fn free_bytes(&self, _: &Path) -> Result<u64, DiskError> {
         Ok(self.shared.state.lock().free())
     }

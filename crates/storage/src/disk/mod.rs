@@ -1,17 +1,17 @@
-//! The only way to files. The log and the snapshot files reach the disk through [`Disk`] and [`File`], so that a test or
-//! the simulation can lose, tear, flip, fill and hang what a real disk loses, tears, flips, fills and hangs.
+//! File system abstraction. The log and the snapshot files use only [`Disk`] and [`File`], so that tests and the
+//! simulation can inject lost and torn writes, flipped bits, full disks and hangs.
 //!
-//! What the callers may rely on, and no more:
+//! Callers may rely on these guarantees and no others:
 //!
-//! - A write is in the page cache when it returns, and on the disk once [`File::sync_data`] has returned after it.
-//!   Between the two, a crash may leave any part of it, in any order.
-//! - A file's name is durable once [`Disk::sync_dir`] of its directory has returned. A synced file whose directory
-//!   was not synced may be gone after a crash.
-//! - After a failed [`File::sync_data`] nothing is known about what reached the disk, and a later success proves
-//!   nothing about the earlier writes (the kernel drops the dirty pages and reports the error once). So callers never
-//!   sync again after a failure: they stop.
+//! - A write is in the page cache when it returns, and on the disk once a later [`File::sync_data`] has returned. A
+//!   crash between the two may persist any parts of it, in any order.
+//! - A file's name is durable once [`Disk::sync_dir`] of its directory has returned. A synced file whose directory was
+//!   not synced may be gone after a crash.
+//! - After a failed [`File::sync_data`], nothing is known about what reached the disk. A later success proves nothing
+//!   about the earlier writes, because the kernel drops the dirty pages and reports the error only once. So callers
+//!   never retry a failed sync: they stop.
 //!
-//! [`OsDisk`] is the real one. [`fault::FaultDisk`] lives in memory and does what a bad day does.
+//! [`OsDisk`] is the real file system. [`fault::FaultDisk`] is an in-memory one with fault injection.
 
 pub mod fault;
 mod os;
@@ -33,7 +33,7 @@ pub use paced::Pace;
 pub use paced_deletion::removed_files_are_closed;
 pub use space::{Space, is_full};
 
-/// What was asked of the disk: named in errors, and counted and failed by [`fault::FaultDisk`].
+/// A kind of disk operation. Errors name it, and [`fault::FaultDisk`] counts and fails operations by it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Call {
     /// [`Disk::open`] of a file that exists.
@@ -115,15 +115,15 @@ impl fmt::Display for Call {
     }
 }
 
-/// A call that failed: which, on what, and why. Cheap to clone, because a poisoned log repeats its first error for good.
+/// A failed disk operation. It is cheap to clone, because a poisoned log returns its first error to every caller.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("cannot {call} {}: {source}", path.display())]
 pub struct DiskError {
-    /// What was asked.
+    /// The operation.
     pub call: Call,
-    /// The file or directory it was asked of.
+    /// Its file or directory.
     pub path: PathBuf,
-    /// What the operating system answered.
+    /// The operating system's error.
     #[source]
     pub source: Arc<io::Error>,
 }
@@ -139,7 +139,7 @@ impl DiskError {
         self.source.kind()
     }
 
-    /// Whether there was no room for what was to be written.
+    /// Whether the disk or a quota was full.
     pub fn is_full(&self) -> bool {
         space::is_of_full_disk(self.kind())
     }
@@ -166,116 +166,117 @@ pub trait Disk: Send + Sync + 'static {
     /// Opens one file.
     ///
     /// # Errors
-    /// `NotFound` where it must exist and doesn't, `AlreadyExists` where it must not and does; whatever else the disk says.
+    /// `NotFound` or `AlreadyExists`, depending on `mode`, or another I/O error.
     fn open(&self, path: &Path, mode: Mode) -> Result<Arc<dyn File>, DiskError>;
 
-    /// Gives a file another name, replacing what had that name, atomically. Durable after [`Disk::sync_dir`] of the
-    /// directory of `to`. Works on directories too.
+    /// Renames a file or directory atomically, replacing any file at `to`. Durable after [`Disk::sync_dir`] of the
+    /// directory of `to`.
     ///
     /// # Errors
-    /// Whatever the disk says.
+    /// An I/O error.
     fn rename(&self, from: &Path, to: &Path) -> Result<(), DiskError>;
 
-    /// Removes a file's name. Handles that are open stay usable. Durable after [`Disk::sync_dir`].
+    /// Unlinks a file. Open handles stay usable. Durable after [`Disk::sync_dir`].
     ///
     /// # Errors
-    /// Whatever the disk says.
+    /// An I/O error.
     fn remove(&self, path: &Path) -> Result<(), DiskError>;
 
-    /// The names of the files (not the directories) directly in `dir`, sorted. Names that aren't UTF-8 are left out:
-    /// none of ours is like that.
+    /// The sorted names of the files, but not the directories, directly in `dir`. Names that aren't UTF-8 are left out,
+    /// since Semel creates none.
     ///
     /// # Errors
-    /// Whatever the disk says.
+    /// An I/O error.
     fn list(&self, dir: &Path) -> Result<Vec<String>, DiskError>;
 
-    /// The names of the directories directly in `dir`, sorted, as [`Disk::list`] gives those of the files.
+    /// Like [`Disk::list`], but for the directories.
     ///
     /// # Errors
-    /// Whatever the disk says.
+    /// An I/O error.
     fn dirs(&self, dir: &Path) -> Result<Vec<String>, DiskError>;
 
     /// Removes a directory with everything in it. Not atomic: a crash in between leaves a part of it, and the call can be
     /// repeated.
     ///
     /// # Errors
-    /// Whatever the disk says.
+    /// An I/O error.
     fn remove_dir_all(&self, dir: &Path) -> Result<(), DiskError>;
 
     /// Makes the names in `dir` durable.
     ///
     /// # Errors
-    /// Whatever the disk says. Final, like a failed [`File::sync_data`].
+    /// An I/O error. It must not be retried, as with [`File::sync_data`].
     fn sync_dir(&self, dir: &Path) -> Result<(), DiskError>;
 
-    /// Creates `dir` and what is missing above it, for the owner alone. Unlike the others this one is durable on
-    /// return: each directory that got a new entry has been synced.
+    /// Creates `dir` and any missing parents, accessible only to the owner. Unlike the other operations, this is
+    /// durable on return: it syncs each directory that got a new entry.
     ///
     /// # Errors
-    /// Whatever the disk says.
+    /// An I/O error.
     fn create_dir_all(&self, dir: &Path) -> Result<(), DiskError>;
 
-    /// Takes the exclusive lock on the file `path`, creating it where it's missing. Held until the guard is dropped or
-    /// the process ends, however it ends.
+    /// Takes an exclusive lock on the file `path`, which is created if it is missing. The lock is held until the guard
+    /// is dropped or the process exits.
     ///
     /// # Errors
-    /// `WouldBlock` where another holds it; whatever else the disk says.
+    /// `WouldBlock` if the lock is already held, or another I/O error.
     fn try_lock(&self, path: &Path) -> Result<Box<dyn Lock>, DiskError>;
 
-    /// Bytes that may still be written below `dir`, as far as the disk tells: a quota may allow fewer.
+    /// The free bytes on the file system of `dir`. A quota may allow fewer.
     ///
     /// # Errors
-    /// Whatever the disk says.
+    /// An I/O error.
     fn free_bytes(&self, dir: &Path) -> Result<u64, DiskError>;
 }
 
 /// Holds a lock of [`Disk::try_lock`] until it's dropped.
 pub trait Lock: Send + Sync {}
 
-/// One open file. Offsets are in bytes from its start; no call moves a shared position.
+/// An open file with positional reads and writes. Offsets are in bytes from its start.
 pub trait File: Send + Sync {
-    /// Where it is, for messages.
+    /// The file's path, for messages.
     fn path(&self) -> &Path;
 
     /// Reads at most `buf.len()` bytes; 0 at the end of the file. May read less than it could.
     ///
     /// # Errors
-    /// Whatever the disk says.
+    /// An I/O error.
     fn read_at(&self, buf: &mut [u8], offset: u64) -> Result<usize, DiskError>;
 
-    /// Writes all of `buf`, growing the file where needed. After an error any part of it may have been written.
+    /// Writes all of `buf`, extending the file if necessary. After an error, any part of it may have been written.
     ///
     /// # Errors
-    /// Whatever the disk says.
+    /// An I/O error.
     fn write_at(&self, buf: &[u8], offset: u64) -> Result<(), DiskError>;
 
-    /// Makes every write so far durable, and the length where reading them needs it.
+    /// Makes all writes so far durable, with the metadata needed to read them (`fdatasync`).
     ///
     /// # Errors
-    /// Whatever the disk says. Final: see the module's text.
+    /// An I/O error. It must not be retried: see the module's documentation.
     fn sync_data(&self) -> Result<(), DiskError>;
 
-    /// Cuts the file, or grows it with a hole that reads as zeros.
+    /// Truncates the file, or extends it with a hole that reads as zeros.
     ///
     /// # Errors
-    /// Whatever the disk says.
+    /// An I/O error.
     fn set_len(&self, bytes: u64) -> Result<(), DiskError>;
 
-    /// Writes zeros over `from..to`, growing the file where needed. The zeros really are written: a later write into a
-    /// region that was zero-filled and synced changes no metadata of the file system, so its sync has only data to flush.
+    /// Writes zeros over `from..to`, extending the file if necessary. It makes no hole, but writes real blocks. Once
+    /// those are synced, overwriting them changes no file system metadata, so later syncs flush only data.
     ///
     /// # Errors
-    /// Whatever the disk says; a full disk shows here.
+    /// An I/O error, for example a full disk.
     fn zero_fill(&self, from: u64, to: u64) -> Result<(), DiskError>;
 
     /// The length in bytes.
     ///
     /// # Errors
-    /// Whatever the disk says.
+    /// An I/O error.
     fn len(&self) -> Result<u64, DiskError>;
 
-    /// Has the page cache forget the bytes before this offset, which must be synced. So the next read shows what the disk holds,
-    /// and what nobody reads again pushes nothing out. Advice: a page that reaches beyond the offset stays, and so may others.
+    /// Evicts the bytes before this offset from the page cache. They must have been synced. The next read then comes
+    /// from the disk, and data that won't be read again doesn't displace other pages. This is only advice: a page that
+    /// extends past the offset stays cached, and others may too.
     fn uncache(&self, _upto: u64) {}
 
     /// Whether the length is 0.
@@ -286,10 +287,10 @@ pub trait File: Send + Sync {
         Ok(self.len()? == 0)
     }
 
-    /// Fills `buf`, or fails with `UnexpectedEof` where the file ends before.
+    /// Fills `buf`, or fails with `UnexpectedEof` if the file ends first.
     ///
     /// # Errors
-    /// Whatever the disk says.
+    /// An I/O error.
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> Result<(), DiskError> {
         let mut done = 0;
         while done < buf.len() {
@@ -303,7 +304,7 @@ pub trait File: Send + Sync {
     }
 }
 
-/// How many bytes there are before the zeros at the end. Those are most of what is looked through: a sector at a time.
+/// The length of `bytes` without its trailing zeros. The input is usually mostly zeros, so it compares whole sectors.
 pub(crate) fn set_bytes(bytes: &[u8]) -> usize {
     static ZEROS: [u8; 512] = [0; 512];
     let zeros: usize = bytes.rchunks(ZEROS.len()).take_while(|sector| ZEROS.starts_with(sector)).map(<[u8]>::len).sum();

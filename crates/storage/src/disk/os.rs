@@ -1,4 +1,4 @@
-//! The operating system's file system.
+//! The [`Disk`] implementation for the operating system's file system.
 
 use std::{
     fs, io,
@@ -20,14 +20,14 @@ struct OsFile {
     file: Arc<fs::File>,
 }
 
-/// The lock goes with the open file, so with the process, however it ends.
+/// The lock is tied to the open file, so the kernel releases it when the process exits.
 struct OsLock {
     _file: fs::File,
 }
 
 impl Lock for OsLock {}
 
-/// A bare file name lies in the working directory.
+/// The directory of `path`, which for a bare file name is the working directory.
 pub(super) fn parent(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -50,8 +50,8 @@ fn names(dir: &Path, is_wanted: fn(&fs::FileType) -> bool) -> Result<Vec<String>
     Ok(names)
 }
 
-/// Shows all that is below `dir` and no directory. Links are not followed. What goes meanwhile is left out: engines delete files as
-/// they please.
+/// Calls `show` for everything below `dir` except directories, without following links. Entries that disappear during
+/// the walk are skipped, because engines delete files in the background.
 pub(crate) fn walk(dir: &Path, show: &mut impl FnMut(PathBuf, fs::Metadata)) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
@@ -64,7 +64,7 @@ pub(crate) fn walk(dir: &Path, show: &mut impl FnMut(PathBuf, fs::Metadata)) -> 
     Ok(())
 }
 
-/// What only the superuser may still take isn't free.
+/// The free bytes, without the blocks that are reserved for the superuser.
 fn free_bytes(found: &rustix::fs::StatVfs) -> u64 {
     found.f_bavail.saturating_mul(found.f_frsize)
 }
@@ -141,11 +141,11 @@ pub enum EntryKind {
 }
 
 impl OsDisk {
-    /// Opens a plain file for reading: neither the file itself nor what it stands for may be a link, a directory, a pipe or
-    /// a device. For directories that somebody else has filled.
+    /// Opens a regular file for reading, and refuses a symbolic link, directory, pipe or device. Use it for directories
+    /// whose contents are not trusted.
     ///
     /// # Errors
-    /// `InvalidInput` for anything but a plain file; whatever the disk says.
+    /// `InvalidInput` for anything but a regular file, or another I/O error.
     pub fn open_plain(&self, path: &Path) -> Result<Arc<dyn File>, DiskError> {
         use rustix::fs::OFlags;
         let fail = |e| DiskError::new(Call::Open, path, e);
@@ -164,20 +164,20 @@ impl OsDisk {
         Ok(Arc::new(OsFile { path: path.to_owned(), file }))
     }
 
-    /// Bytes of all files below `dir`. One that goes while they are counted takes nothing.
+    /// The total size of the files below `dir`. Files that are deleted meanwhile are skipped.
     ///
     /// # Errors
-    /// Whatever else the disk says.
+    /// An I/O error.
     pub fn bytes_below(&self, dir: &Path) -> io::Result<u64> {
         let mut bytes = 0;
         walk(dir, &mut |_, found| bytes += found.len()).map(|()| bytes)
     }
 
-    /// Everything directly in `dir`, by name, links not followed. Names that aren't UTF-8 are shown with what can't be
-    /// read replaced: none of ours is like that.
+    /// All entries directly in `dir`, sorted by name, without following links. Names that aren't UTF-8 are converted
+    /// lossily; Semel creates none.
     ///
     /// # Errors
-    /// Whatever the disk says.
+    /// An I/O error.
     pub fn entries(&self, dir: &Path) -> Result<Vec<(String, EntryKind)>, DiskError> {
         let fail = |e| DiskError::new(Call::List, dir, e);
         let mut entries = Vec::new();
@@ -227,8 +227,8 @@ impl File for OsFile {
         if to <= from {
             return Ok(());
         }
-        // Asks for the space in one piece, so that it lies together and a full disk shows before the first zero. On a
-        // file system that can't (tmpfs on old kernels, some network ones) the zeros alone do.
+        // Allocate the space at once, so that it is contiguous and a full disk shows before anything is written. If the
+        // file system lacks `fallocate` (tmpfs on old kernels, some network ones), writing the zeros is enough.
         #[cfg(target_os = "linux")]
         match rustix::fs::fallocate(&self.file, rustix::fs::FallocateFlags::empty(), from, to - from) {
             Ok(()) | Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS | rustix::io::Errno::INTR) => {}
@@ -254,7 +254,7 @@ impl File for OsFile {
 
     #[cfg(target_os = "linux")]
     fn uncache(&self, upto: u64) {
-        // No length would mean all of the file.
+        // A length of zero would mean the whole file.
         if let Some(length) = std::num::NonZeroU64::new(upto) {
             let _ = rustix::fs::fadvise(&self.file, 0, Some(length), rustix::fs::Advice::DontNeed);
         }

@@ -1,4 +1,4 @@
-//! Large files that are written beside the log.
+//! Paced writes: large files are synced in small steps, so that they don't delay the log's syncs.
 
 use std::time::{Duration, Instant};
 
@@ -7,8 +7,9 @@ use semel_runtime::blocking_pool;
 
 use super::{DiskError, File};
 
-/// Has a large file synced as it grows. The log's syncs, on which answers wait, wait behind all that the disk has not taken
-/// yet: so that is kept as small as still lets the file grow at [`limits::DISK_PACED_BYTES_PER_S`].
+/// Syncs a large file as it grows. Responses wait for the log's syncs, and those queue behind all data that the disk
+/// hasn't written yet. So this keeps as little unsynced as still lets the file grow at
+/// [`limits::DISK_PACED_BYTES_PER_S`].
 #[derive(Debug, Default)]
 pub struct Pace {
     unsynced: u64,
@@ -17,7 +18,8 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// Writes bytes to the end of the file, a piece at a time. What is synced leaves the page cache to those who read.
+    /// Writes bytes at the end of the file in pieces. Synced data is evicted, to keep the page cache for data that is
+    /// read.
     ///
     /// # Errors
     /// [`File::write_at`]'s and [`File::sync_data`]'s.
@@ -33,7 +35,7 @@ impl Pace {
         Ok(())
     }
 
-    /// So many bytes more were written to the file.
+    /// Accounts for bytes written to the file, and syncs it if enough have accumulated.
     pub(super) fn written(&mut self, file: &dyn File, bytes: usize) -> Result<(), DiskError> {
         blocking_pool::give_way(bytes);
         self.unsynced += bytes as u64;
@@ -46,7 +48,7 @@ impl Pace {
     }
 }
 
-/// Bytes between two syncs, where one takes so long.
+/// How many bytes to write between syncs, given how long the last sync took.
 fn unsynced_max(took: Duration) -> u64 {
     let bytes = (took.as_secs_f64() * limits::DISK_PACED_BYTES_PER_S as f64) as u64;
     bytes.clamp(limits::DISK_UNSYNCED_BYTES_MIN, limits::DISK_UNSYNCED_BYTES_MAX)
@@ -60,7 +62,7 @@ mod tests {
     use crate::disk::{Call, Disk, Mode, fault::FaultDisk};
 
     #[test]
-    fn little_waits_for_a_quick_disk_and_more_for_a_slow_one() {
+    fn a_fast_disk_is_synced_after_fewer_bytes_than_a_slow_one() {
         let (least, most) = (limits::DISK_UNSYNCED_BYTES_MIN, limits::DISK_UNSYNCED_BYTES_MAX);
         let bytes: Vec<u8> = (0..most).map(|n| (n % 251) as u8).collect();
         for (took, length, syncs) in [(0, least - 1, 0), (0, least, 1), (1000, most - 1, 0), (1000, most, 1)] {
@@ -68,7 +70,7 @@ mod tests {
             disk.create_dir_all(Path::new("/d")).unwrap();
             let file = disk.open(Path::new("/d/f"), Mode::CreateNew).unwrap();
             Pace { unsynced: 0, took: Duration::from_millis(took) }.write_at(&*file, bytes, 3).unwrap();
-            assert_eq!(disk.calls(Call::Sync), syncs, "{length} bytes behind a sync of {took} ms");
+            assert_eq!(disk.calls(Call::Sync), syncs, "{length} bytes after a sync of {took} ms");
             assert!(disk.contents("/d/f").unwrap()[3..] == *bytes);
         }
     }

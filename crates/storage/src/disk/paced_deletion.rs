@@ -1,5 +1,5 @@
-//! Deletes large files in steps. On a file system mounted with `discard`, freeing a GiB at once blocks the log's syncs for
-//! about a second, which is long enough to cause an election.
+//! Paced file deletion: large files are truncated in steps. On a file system mounted with `discard`, freeing a GiB at
+//! once blocks the log's syncs for about a second, which is long enough to cause an election.
 
 use std::{
     fs, io,

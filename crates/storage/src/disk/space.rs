@@ -1,8 +1,8 @@
-//! How much room is left for the data directory, measured against a reserve.
+//! Free-space tracking for the data directory, against a reserve.
 //!
-//! A write that fails for want of room is as final for its file as any other: so room is looked for before anything is
-//! written that needs it, and what can be put off is put off while there is little. The reserve is what is left then for
-//! what can't be: votes, memberships, the entries of a leader that has room.
+//! A write that fails on a full disk ruins its file like any other failed write. So writers check for space first, and
+//! defer what they can while space is short. The reserve is kept for writes that can't be deferred: votes, membership
+//! changes, and entries from a leader that still has space.
 
 use std::{
     error::Error,
@@ -20,17 +20,17 @@ pub(super) fn is_of_full_disk(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
-/// Whether an error, or what caused it, is that the disk was full.
+/// Whether an error or one of its causes is a full disk.
 pub fn is_full(error: &(dyn Error + 'static)) -> bool {
     let mut cause = Some(error);
     while let Some(error) = cause {
-        // A shared error of the operating system is an error of its own kind.
+        // `Arc<io::Error>` is a different type, and needs its own downcast.
         let io = error.downcast_ref::<io::Error>();
         let io = io.or_else(|| error.downcast_ref::<Arc<io::Error>>().map(|shared| &**shared));
         if io.is_some_and(|io| is_of_full_disk(io.kind())) {
             return true;
         }
-        // What an `io::Error` was made of is not its source, but it itself.
+        // `io::Error::source` skips the wrapped error, so get that with `get_ref`.
         cause = match io.and_then(io::Error::get_ref) {
             Some(inner) => Some(inner),
             None => error.source(),
@@ -39,7 +39,7 @@ pub fn is_full(error: &(dyn Error + 'static)) -> bool {
     false
 }
 
-/// The room that is left for one directory. Shared by all who write below it.
+/// The free space of one directory, shared by everything that writes below it.
 pub struct Space {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -50,7 +50,7 @@ pub struct Space {
 }
 
 impl Space {
-    /// The room of `dir`, of which `reserve` bytes are held back. Not looked at yet.
+    /// Tracks `dir`, with `reserve` bytes held back. Nothing is measured until [`Space::look`] is called.
     pub fn new(disk: Arc<dyn Disk>, dir: &Path, reserve: u64) -> Self {
         let free = AtomicU64::new(u64::MAX);
         Self {
@@ -63,13 +63,13 @@ impl Space {
         }
     }
 
-    /// Looks how much is free. Blocks on the disk. Answers whether that is less than the reserve; and once it was, whether
-    /// it is not a good deal more again: what is only just enough would be too little at once.
+    /// Measures the free space, and returns whether it is below the reserve. Blocks on the disk. To avoid flapping,
+    /// space that was short stays short until it is a quarter above the reserve.
     pub fn look(&self) -> bool {
         let free = match self.disk.free_bytes(&self.dir) {
             Ok(free) => free,
             Err(error) => {
-                // What was found before is as good a guess as any.
+                // Keep the previous measurement.
                 tracing::warn!(%error, "could not measure free disk space");
                 return self.is_short();
             }
@@ -81,28 +81,28 @@ impl Space {
         free < enough
     }
 
-    /// Looks, and answers whether so many bytes fit and leave half of the reserve.
+    /// Measures the free space, and returns whether `bytes` fit while leaving half of the reserve.
     pub fn fits(&self, bytes: u64) -> bool {
         self.look();
         self.free() >= bytes.saturating_add(self.reserve / 2)
     }
 
-    /// Whether less than the reserve was free when somebody looked last.
+    /// Whether space was short at the last measurement.
     pub fn is_short(&self) -> bool {
         self.is_short.load(Ordering::Relaxed)
     }
 
-    /// Whether somebody who looked has found less than the reserve, ever or since that was [forgotten](Space::forget).
+    /// Whether space was short at any measurement since the last [`Space::forget`].
     pub fn was_short(&self) -> bool {
         self.was_short.load(Ordering::Relaxed)
     }
 
-    /// Forgets that it was short before.
+    /// Resets [`Space::was_short`] to the current state.
     pub fn forget(&self) {
         self.was_short.store(self.is_short(), Ordering::Relaxed);
     }
 
-    /// Bytes that were free when somebody looked last.
+    /// The free bytes at the last measurement.
     pub fn free(&self) -> u64 {
         self.free.load(Ordering::Relaxed)
     }

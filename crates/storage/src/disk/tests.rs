@@ -64,7 +64,7 @@ fn both_disks_keep_the_contract() {
 }
 
 #[test]
-fn a_lock_is_held_by_one_and_ends_with_its_guard() {
+fn a_lock_is_exclusive_until_its_guard_is_dropped() {
     both(|disk, root| {
         disk.create_dir_all(root).unwrap();
         let path = root.join("lock");
@@ -89,7 +89,7 @@ fn a_crash_keeps_what_was_synced_and_no_more_than_was_written() {
     let mut shapes = std::collections::BTreeSet::new();
     for seed in 0..200 {
         let torn = disk.crashed(Crash::Tear(seed)).contents("/d/f").unwrap();
-        assert_eq!(torn, disk.crashed(Crash::Tear(seed)).contents("/d/f").unwrap(), "a seed is a fate");
+        assert_eq!(torn, disk.crashed(Crash::Tear(seed)).contents("/d/f").unwrap(), "the same seed gives the same result");
         assert_eq!(&torn[..1000], &[1; 1000][..]);
         assert!(torn.iter().enumerate().all(|(i, b)| *b == 2 || *b == 0 && i >= 2000 || *b == 1 && i < 2000));
         shapes.insert(torn);
@@ -100,7 +100,7 @@ fn a_crash_keeps_what_was_synced_and_no_more_than_was_written() {
 }
 
 #[test]
-fn a_process_that_ends_leaves_its_unsynced_writes_to_the_next() {
+fn unsynced_writes_survive_a_process_crash() {
     let disk = disk();
     let file = synced(&disk, "/d/f", b"aaaa");
     file.write_at(b"b", 0).unwrap();
@@ -128,7 +128,7 @@ fn names_need_a_sync_of_their_directory() {
 }
 
 #[test]
-fn a_failed_sync_is_not_made_good_by_the_next() {
+fn a_later_sync_does_not_persist_the_writes_of_a_failed_one() {
     let disk = disk();
     let file = synced(&disk, "/d/f", b"aaaa");
     file.write_at(b"b", 0).unwrap();
@@ -139,7 +139,7 @@ fn a_failed_sync_is_not_made_good_by_the_next() {
     assert_eq!(disk.contents("/d/f").unwrap(), b"bcaa");
     assert_eq!(disk.crashed(Crash::LoseUnsynced).contents("/d/f").unwrap(), b"acaa");
     assert_eq!(disk.crashed(Crash::KeepUnsynced).contents("/d/f").unwrap(), b"bcaa");
-    // What is written over it and synced stays, whatever becomes of the doomed bytes around it.
+    // Bytes that are overwritten and synced are durable, whatever happens to the doomed bytes around them.
     file.write_at(b"1234", 0).unwrap();
     disk.fail(Call::Sync, 0, Failure::Eio);
     file.sync_data().unwrap_err();
@@ -221,7 +221,7 @@ fn a_disk_rolled_back_has_the_older_content() {
 }
 
 #[test]
-fn room_is_short_below_the_reserve_until_there_is_a_good_deal_more() {
+fn space_is_short_below_the_reserve_with_hysteresis() {
     let disk = disk();
     synced(&disk, "/d/f", &[1; 1000]);
     let space = Space::new(Arc::new(disk.clone()), Path::new("/d"), 400);
@@ -241,7 +241,7 @@ fn room_is_short_below_the_reserve_until_there_is_a_good_deal_more() {
 }
 
 #[test]
-fn a_full_disk_is_known_behind_other_errors() {
+fn a_full_disk_is_recognized_inside_wrapped_errors() {
     #[derive(Debug, thiserror::Error)]
     #[error("outer")]
     struct Outer(#[source] DiskError);

@@ -27,7 +27,8 @@ enum Key<'a> {
 }
 
 impl<'a> Key<'a> {
-    /// Keys are case-sensitive, so only the spelling that `hyphenated` restores is packed.
+    /// Packs a UUID into 16 bytes. Keys are case-sensitive, so only the lower-case form, which `hyphenated` restores,
+    /// is packed.
     fn of(text: &'a str) -> Self {
         match Uuid::parse_hyphenated(text) {
             Some(uuid) if !text.bytes().any(|byte| byte.is_ascii_uppercase()) => Self::Uuid(uuid.0),

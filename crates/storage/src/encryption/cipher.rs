@@ -1,4 +1,5 @@
-//! XChaCha20-Poly1305 under a fresh random nonce each time, and what a field or a wrapped key is bound to. See FORMAT.md.
+//! Authenticated encryption of fields and keys: XChaCha20-Poly1305 with random nonces. FORMAT.md has the associated
+//! data.
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +20,7 @@ use super::{EncryptionError, Field, bundle, key::Key};
 
 pub(super) const NONCE_BYTES: usize = 24;
 const TAG_BYTES: usize = 16;
-/// The fence of a field that carries none.
+/// The fence in the associated data of a field that has none.
 const NO_FENCE: u64 = u64::MAX;
 
 /// What a field belongs to.
@@ -29,12 +30,12 @@ pub enum Subject {
     Record(KeyedHash),
     /// A token, by its id.
     Token([u8; 10]),
-    /// A row of an audit chain. Its sequence is not known before it is applied, and stands here as 0: the chain's hashes
-    /// bind a row to its place.
+    /// A row of an audit chain. Its sequence number isn't known until it is applied, so 0 is used. The chain's hashes
+    /// bind the row to its place instead.
     Audit,
 }
 
-/// Seals and opens the fields of one tenant, or of the cluster. Its keys are replaced while others hold it.
+/// Encrypts and decrypts the fields of one tenant, or of the cluster. Its keys can be replaced while it is shared.
 pub struct Cipher {
     lineage_id: LineageId,
     tenant: Option<Tenant>,
@@ -44,10 +45,11 @@ pub struct Cipher {
 
 /// The data keys of a cipher.
 struct DataKeys {
-    /// The one that seals; 0 for the null cipher.
+    /// The id of the key that encrypts; 0 for the null cipher.
     current: u32,
     keys: BTreeMap<u32, XChaCha20Poly1305>,
-    /// Whether fields that were never sealed are still taken: until all of them are resealed.
+    /// Whether plaintext fields from before encryption was enabled are accepted. They are until all have been
+    /// encrypted.
     takes_clear: bool,
 }
 
@@ -58,13 +60,13 @@ impl DataKeys {
 }
 
 impl Cipher {
-    /// The null cipher: seals nothing, and opens what was never sealed.
+    /// The null cipher, which passes plaintext through unchanged.
     pub fn null() -> Self {
         let (lineage_id, unreadable) = (LineageId::default(), Arc::default());
         Self { lineage_id, tenant: None, keys: ArcSwap::from_pointee(DataKeys::of(0, [], true)), unreadable }
     }
 
-    /// A cipher under these data keys. What doesn't open is counted in `unreadable`.
+    /// A cipher with these data keys. Decryption failures are counted in `unreadable`.
     pub fn new(
         lineage_id: LineageId,
         tenant: Option<Tenant>,
@@ -75,12 +77,12 @@ impl Cipher {
         Self { lineage_id, tenant, keys: ArcSwap::from_pointee(DataKeys::of(current, keys, false)), unreadable }
     }
 
-    /// From now on these are its keys, for everybody who holds it.
+    /// Replaces the keys, for everyone who shares this cipher.
     pub(super) fn replace(&self, current: u32, keys: impl IntoIterator<Item = (u32, Key)>, takes_clear: bool) {
         self.keys.store(Arc::new(DataKeys::of(current, keys, takes_clear)));
     }
 
-    /// From now on it opens nothing and seals nothing that opens: its keys are destroyed.
+    /// Drops the keys. From then on the cipher decrypts nothing, and nobody can decrypt what it encrypts.
     pub(super) fn destroy(&self) {
         self.replace(u32::MAX, [], false);
     }
@@ -89,17 +91,17 @@ impl Cipher {
         self.tenant.as_ref()
     }
 
-    /// The data key that seals; 0 for none.
+    /// The id of the data key that encrypts, or 0 if there is none.
     pub fn current(&self) -> u32 {
         self.keys.load().current
     }
 
-    /// Seals a field that carries no fence.
+    /// Encrypts a field that has no fence.
     pub fn seal(&self, field: Field, subject: Subject, plaintext: impl Into<Bytes>) -> Sealed {
         self.seal_bound(field.tag(), subject, NO_FENCE, plaintext.into())
     }
 
-    /// Seals an outcome's part or a checkpoint: bound to the fence of its owner, 0 where there is none.
+    /// Encrypts a checkpoint or a part of an outcome, and binds it to its owner's fence, or to 0 if there is none.
     pub fn seal_fenced(&self, field: Field, subject: Subject, fence: Fence, plaintext: impl Into<Bytes>) -> Sealed {
         self.seal_bound(field.tag(), subject, fence.0, plaintext.into())
     }
@@ -115,21 +117,22 @@ impl Cipher {
         let bytes = match keys.keys.get(&current) {
             Some(key) => encrypted(key, &entropy::bytes(), &bound(current), &plaintext),
             None if current == 0 => return Sealed::plain(plaintext),
-            // Its keys were destroyed: under one that is nobody's, and refused where it is applied.
+            // The keys were destroyed. Use a throwaway key, so that no plaintext leaks. The command is refused when
+            // applied.
             None => encrypted(&aead(&Key::generate()), &entropy::bytes(), &bound(current), &plaintext),
         };
         Sealed { key_id: current, bytes: Blob(bytes.into()) }
     }
 
-    /// Opens a field that carries no fence.
+    /// Decrypts a field that has no fence.
     ///
     /// # Errors
-    /// [`EncryptionError`]: its key is not at hand, or it is not what was sealed there (S1).
+    /// [`EncryptionError`] if its key is unavailable or authentication fails (S1).
     pub fn open(&self, field: Field, subject: Subject, sealed: &Sealed) -> Result<Bytes, EncryptionError> {
         self.open_bound(field, subject, NO_FENCE, sealed)
     }
 
-    /// Opens an outcome's part or a checkpoint.
+    /// Decrypts a checkpoint or a part of an outcome.
     ///
     /// # Errors
     /// As [`Cipher::open`].
@@ -162,12 +165,12 @@ impl Cipher {
                 let bundled = tenant.and_then(|tenant| bundle::extract(field, tenant, &open_as(bundle::TAG)?));
                 bundled.or_else(|| open_as(field.tag())).ok_or(EncryptionError::NotAuthentic)
             }
-            // In clear, where everything is sealed: nobody can say who wrote it.
+            // Plaintext is unauthenticated, so reject it where everything must be encrypted (S3).
             None if sealed.key_id == 0 => Err(EncryptionError::NotAuthentic),
             None => Err(EncryptionError::KeyMissing { key_id: sealed.key_id }),
         };
         if let Err(error) = &opened {
-            // S4. Which record it is, its hash tells; nothing of the content is known here.
+            // S4. The logged subject identifies the record by its hash, and reveals none of its content.
             self.unreadable.fetch_add(1, Ordering::Relaxed);
             tracing::error!(?field, ?subject, %error, "could not decrypt a stored field");
         }
@@ -179,7 +182,7 @@ impl Cipher {
     }
 }
 
-/// What a field is bound to.
+/// The associated data of a field.
 pub(super) fn field_bound(
     lineage_id: LineageId,
     tenant: Option<&Tenant>,
@@ -212,16 +215,16 @@ fn join_tenant(bound: &mut Vec<u8>, tenant: Option<&Tenant>) {
     }
 }
 
-/// Which key is wrapped.
+/// The role of a wrapped key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A root key, by the key-encryption key of the id with which it is stored.
+    /// A root key, wrapped by the key-encryption key whose id is stored with it.
     Root,
-    /// An index key, by the root key.
+    /// An index key, wrapped by the root key.
     Index,
-    /// A data key of this id, by the root key.
+    /// The data key with this id, wrapped by the root key.
     Data(u32),
-    /// The secret behind downstream keys, by the cluster's root key.
+    /// The secret from which downstream keys are derived, wrapped by the cluster's root key.
     Downstream,
 }
 
@@ -236,7 +239,7 @@ impl Kind {
     }
 }
 
-/// Whose key is wrapped.
+/// The owner of a wrapped key.
 #[derive(Clone, Copy, Debug)]
 pub struct Holder<'a> {
     /// The lineage of the cluster.
@@ -246,7 +249,7 @@ pub struct Holder<'a> {
 }
 
 impl Holder<'_> {
-    /// Wraps a key. `wrapping_id` is that of the outer key for a root key, else 1.
+    /// Wraps `key` with `outer`. `wrapping_id` is the key-encryption key's id for a root key, and otherwise 1.
     pub fn wrap(self, kind: Kind, key: &Key, outer: &Key, wrapping_id: u32) -> Wrapped {
         let bound = wrap_bound(self, kind, wrapping_id);
         let bytes = encrypted(&aead(outer), &entropy::bytes(), &bound, key.reveal());
@@ -267,7 +270,7 @@ impl Holder<'_> {
     }
 }
 
-/// What a wrapped key is bound to.
+/// The associated data of a wrapped key.
 pub(super) fn wrap_bound(of: Holder<'_>, kind: Kind, wrapping_id: u32) -> Vec<u8> {
     let (tag, own_id) = kind.tag();
     let mut bound = Vec::with_capacity(112);
@@ -292,8 +295,8 @@ pub(super) fn encrypted(key: &XChaCha20Poly1305, nonce: &[u8; NONCE_BYTES], boun
     bytes.extend_from_slice(plaintext);
     let content = InOutBuf::from(&mut bytes[NONCE_BYTES..]);
     let tag = key.encrypt_inout_detached(&XNonce::from(*nonce), bound, content);
-    // Its own bound is 256 GiB; a request is bounded far below.
-    bytes.extend_from_slice(&tag.expect("a field is far smaller than what the cipher takes"));
+    // The cipher's limit is 256 GiB, far above that of a request.
+    bytes.extend_from_slice(&tag.expect("a field is far below the cipher's size limit"));
     bytes
 }
 

@@ -1,4 +1,4 @@
-//! Key material: 32 random bytes that are shown nowhere and wiped when dropped.
+//! Key material: 32 random bytes that are never printed, and are wiped when dropped.
 
 use hmac::{Hmac, KeyInit, Mac};
 use semel_runtime::entropy;
@@ -6,19 +6,19 @@ use sha2::Sha256;
 use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
-/// A key. It has no text and is never encoded; whoever needs its bytes asks for them by name.
+/// A secret key. It can't be formatted or serialized, so the only way to its bytes is an explicit [`Key::reveal`].
 #[derive(Clone)]
 pub struct Key(Zeroizing<[u8; 32]>);
 
 impl Key {
-    /// A new one.
+    /// Generates a random key.
     pub fn generate() -> Self {
         let mut bytes = Zeroizing::new([0; 32]);
         entropy::fill(&mut *bytes);
         Self(bytes)
     }
 
-    /// The key of these bytes; none where they are not 32.
+    /// The key with these bytes, or `None` unless there are 32.
     pub fn of(bytes: &[u8]) -> Option<Self> {
         let mut key = Zeroizing::new([0; 32]);
         if bytes.len() != key.len() {
@@ -33,7 +33,7 @@ impl Key {
         &self.0
     }
 
-    /// What tells it from other keys, and says nothing else of it.
+    /// The key check value, which identifies the key without revealing it.
     pub fn check(&self) -> [u8; 8] {
         let mut mac = Hmac::<Sha256>::new_from_slice(&self.0[..]).expect("HMAC takes keys of any length");
         mac.update(b"semel-kek-check-v1");
@@ -41,7 +41,7 @@ impl Key {
         digest[..8].try_into().expect("8 of 32 bytes")
     }
 
-    /// Whether it is the other, in the same time either way.
+    /// Compares two keys in constant time.
     pub fn is(&self, other: &Self) -> bool {
         self.0[..].ct_eq(&other.0[..]).into()
     }

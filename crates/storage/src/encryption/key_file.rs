@@ -2,7 +2,7 @@
 //!
 //! ```toml
 //! [[key]]
-//! id = 1                                               # 1 or more, never used again
+//! id = 1                                               # 1 or more, never reused
 //! key = "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=" # 32 bytes, base64
 //! ```
 
@@ -32,7 +32,7 @@ pub enum KeySource {
     Command(Vec<String>),
 }
 
-/// Why there are no keys. Never quotes what was read.
+/// Why keys couldn't be read or written. No message quotes the file's contents.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyFileError {
     /// The file can't be read.
@@ -40,22 +40,22 @@ pub enum KeyFileError {
     Read {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         #[source]
         source: io::Error,
     },
-    /// Others than its owner can read the file.
+    /// The file's permissions allow access by others.
     #[error("{} can be read by group or others; use mode 0600, or 0440 to share it with its group", path.display())]
     Exposed {
         /// The file.
         path: PathBuf,
     },
-    /// The file is there already.
+    /// The file already has a key with this id.
     #[error("{} already contains key {id}", path.display())]
     Taken {
         /// The file.
         path: PathBuf,
-        /// The key.
+        /// The key's id.
         id: u32,
     },
     /// The command can't be run.
@@ -63,16 +63,16 @@ pub enum KeyFileError {
     Run {
         /// The program.
         program: String,
-        /// Why.
+        /// The cause.
         #[source]
         source: io::Error,
     },
-    /// The command said that it failed.
+    /// The command exited with an error.
     #[error("{program} failed with {status}")]
     Failed {
         /// The program.
         program: String,
-        /// How it ended.
+        /// Its exit status.
         status: std::process::ExitStatus,
     },
     /// The command took too long.
@@ -81,23 +81,23 @@ pub enum KeyFileError {
         /// The program.
         program: String,
     },
-    /// More than a key file holds.
+    /// The text exceeds the size limit of a key file.
     #[error("a key file must be at most {} bytes", limits::KEY_FILE_BYTES_MAX)]
     TooLarge,
-    /// Not text.
+    /// The file isn't plain UTF-8 text, or has a lookalike character in its syntax.
     #[error("the encryption key file, line {line}: {reason}")]
     Shape {
-        /// Where.
+        /// The line number.
         line: usize,
         /// What is wrong, without the file's text.
         reason: &'static str,
     },
-    /// A key that is none.
+    /// An invalid or duplicate entry.
     #[error("entry {entry} of the encryption key file: {reason}")]
     Entry {
-        /// Its place, from 1.
+        /// Its position in the file, from 1.
         entry: usize,
-        /// What it must be.
+        /// What is wrong with it.
         reason: &'static str,
     },
     /// No key at all.
@@ -137,7 +137,7 @@ struct EntryText {
 }
 
 impl KeyFile {
-    /// The keys of this source, as they are now. Takes as long as a command takes.
+    /// Reads the keys from their source. For a command, this blocks until it ends.
     ///
     /// # Errors
     /// [`KeyFileError`].
@@ -150,13 +150,13 @@ impl KeyFile {
         if keys.keys.is_empty() { Err(KeyFileError::Empty) } else { Ok(keys) }
     }
 
-    /// The keys of this text.
+    /// Parses the text of a key file.
     ///
     /// # Errors
-    /// [`KeyFileError`], for the first entry that is none.
+    /// [`KeyFileError`] for invalid syntax, or for the first invalid entry.
     pub fn parse(text: &[u8]) -> Result<Self, KeyFileError> {
         let text = text_file::decode(text).map_err(|(line, reason)| KeyFileError::Shape { line, reason })?;
-        // The parser's own words may quote the text.
+        // The TOML parser's own message may quote a key, so report only the position.
         let read: FileText = toml::from_str(text).map_err(|error: toml::de::Error| {
             let offset = error.span().map_or(0, |span| span.start);
             let (line, column) = line_and_column(text.as_bytes(), offset);
@@ -192,17 +192,17 @@ impl KeyFile {
         self.keys.keys().copied()
     }
 
-    /// The key with which something new is begun: the one with the highest id.
+    /// The key with the highest id, which a new cluster is encrypted with.
     pub fn highest(&self) -> Option<(u32, &Key)> {
         self.keys.last_key_value().map(|(id, key)| (*id, key))
     }
 }
 
-/// Writes a new key into a key file, which may be there already and keeps its other keys; the id is the next one where none
-/// is named. Answers the id.
+/// Adds a random key to a key file, which is created if it is missing. Uses the next free id unless one is given, and
+/// returns the id.
 ///
 /// # Errors
-/// [`KeyFileError`]; the file is then as it was.
+/// [`KeyFileError`]. The file is then unchanged.
 pub fn generate(path: &Path, id: Option<u32>) -> Result<u32, KeyFileError> {
     let (text, known) = match read_file(path) {
         Ok(text) => {
@@ -230,10 +230,10 @@ pub fn generate(path: &Path, id: Option<u32>) -> Result<u32, KeyFileError> {
     Ok(id)
 }
 
-/// Replaces a file whole: durable on return, readable by its owner alone.
+/// Replaces a file atomically and durably, with permissions for its owner only.
 ///
 /// # Errors
-/// The system's; the file is then as it was.
+/// An I/O error. The file is then unchanged.
 pub fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     replace(path, bytes, None)
 }
@@ -263,7 +263,7 @@ fn replace(path: &Path, bytes: &[u8], old: Option<fs::Metadata>) -> io::Result<(
 fn read_file(path: &Path) -> Result<Zeroizing<Vec<u8>>, KeyFileError> {
     let failed = |source| KeyFileError::Read { path: path.to_owned(), source };
     let file = fs::File::open(path).map_err(failed)?;
-    // Of the file that is open, not of whatever bears its name a moment later.
+    // Check the open file and not the path, which could name another file by now (TOCTOU).
     if !key_permissions::are_private(&file.metadata().map_err(failed)?) {
         return Err(KeyFileError::Exposed { path: path.to_owned() });
     }
@@ -271,13 +271,13 @@ fn read_file(path: &Path) -> Result<Zeroizing<Vec<u8>>, KeyFileError> {
 }
 
 fn bounded(from: impl Read) -> io::Result<Option<Zeroizing<Vec<u8>>>> {
-    // All the room at once: a buffer that grows leaves copies behind.
+    // Allocate the full size at once, because a growing buffer would leave copies of the keys in freed memory.
     let mut text = Zeroizing::new(Vec::with_capacity(limits::KEY_FILE_BYTES_MAX + 1));
     from.take(limits::KEY_FILE_BYTES_MAX as u64 + 1).read_to_end(&mut text)?;
     Ok((text.len() <= limits::KEY_FILE_BYTES_MAX).then_some(text))
 }
 
-/// What a command prints: no shell, no environment but PATH, in this time at most.
+/// Runs a command and returns its output. It gets no shell and no environment but PATH, and is killed after `within`.
 pub(super) fn printed(words: &[String], within: Duration) -> Result<Zeroizing<Vec<u8>>, KeyFileError> {
     let program = words.first().cloned().unwrap_or_default();
     let cannot = |source| KeyFileError::Run { program: program.clone(), source };
@@ -289,14 +289,14 @@ pub(super) fn printed(words: &[String], within: Duration) -> Result<Zeroizing<Ve
     let mut child = command.spawn().map_err(cannot)?;
     let text = collected(&mut child, within, &program);
     if text.is_err() {
-        // It has ended, or is to.
+        // This fails harmlessly if the command has already exited.
         let _ = child.kill();
     }
     let _ = child.wait();
     text
 }
 
-/// Reads while the command runs, so that neither waits for the other, and no longer than it may take.
+/// Reads the command's output while it runs, so that a full pipe can't block it, and gives up after `within`.
 fn collected(child: &mut Child, within: Duration, program: &str) -> Result<Zeroizing<Vec<u8>>, KeyFileError> {
     let cannot = |source| KeyFileError::Run { program: program.to_owned(), source };
     let until = Instant::now() + within;
@@ -319,7 +319,7 @@ fn collected(child: &mut Child, within: Duration, program: &str) -> Result<Zeroi
                 continue;
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            // Somebody else holds the other end: what the command has said is here.
+            // The command has exited, but a child of it still holds the pipe. Its own output is complete.
             Err(error) if error.kind() == io::ErrorKind::WouldBlock && ended.is_some() => break,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(error) => return Err(cannot(error)),
@@ -332,7 +332,7 @@ fn collected(child: &mut Child, within: Duration, program: &str) -> Result<Zeroi
             std::thread::sleep(Duration::from_millis(limits::KEY_COMMAND_POLL_MS));
         }
     }
-    match ended.expect("it has ended") {
+    match ended.expect("the loop ends only after the command has exited") {
         status if status.success() => Ok(text),
         status => Err(KeyFileError::Failed { program: program.to_owned(), status }),
     }

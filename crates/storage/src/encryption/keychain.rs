@@ -1,4 +1,4 @@
-//! The keys of a node: those from outside, and by them those of tenants, opened and remembered for a while.
+//! A node's keychain: holds the key-encryption keys, and unwraps and caches tenants' keys with them.
 
 use std::{
     collections::HashMap,
@@ -39,12 +39,12 @@ pub enum KeychainError {
     /// The keys can't be read.
     #[error(transparent)]
     Keys(#[from] KeyFileError),
-    /// They are not those of the node's cluster.
+    /// They are not the keys that the node's cluster requires.
     #[error(transparent)]
     RequiredKeys(#[from] RequiredKeysError),
 }
 
-/// Where what a cluster wants is written down, and what stands there.
+/// The location of `seal.json`, and its current contents.
 struct Notes {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -74,8 +74,8 @@ fn fingerprints(keys: &KeyFile) -> Vec<OuterKey> {
     keys.ids().filter_map(|id| Some(OuterKey { id, check: keys.key(id)?.check() })).collect()
 }
 
-/// A cipher and the wrapped keys that it was made from. Their ids would not do: after lost writes, an id can come to
-/// name another key.
+/// A cipher and the wrapped keys that it was made from. Comparing only their ids isn't enough: after lost writes, an id
+/// can be reused for another key.
 type Cached = (Arc<Cipher>, Arc<DataKeys>);
 
 /// The keys of a node.
@@ -91,14 +91,14 @@ pub struct Keychain {
 }
 
 impl Default for Keychain {
-    /// No keys: what is sealed stays shut, and nothing new is sealed.
+    /// A keychain without keys, which can neither encrypt nor decrypt.
     fn default() -> Self {
         Self::of(KeyFile::default())
     }
 }
 
 impl Keychain {
-    /// These keys, of which nothing is written down.
+    /// A keychain with these keys that doesn't maintain `seal.json`.
     pub fn of(keys: KeyFile) -> Self {
         Self {
             source: None,
@@ -112,10 +112,10 @@ impl Keychain {
         }
     }
 
-    /// The keys of a node that is about to start, judged by what it has written down. Changes nothing.
+    /// Reads a starting node's keys, and checks them against `seal.json`. Changes nothing.
     ///
     /// # Errors
-    /// [`KeychainError`]: the keys can't be read, one is missing, or one is another.
+    /// [`KeychainError`] if the keys can't be read, or a required one is missing or different.
     pub fn read(source: Option<KeySource>, disk: Arc<dyn Disk>, dir: PathBuf) -> Result<Self, KeychainError> {
         let keys = source.as_ref().map(KeyFile::read).transpose()?.unwrap_or_default();
         let written = RequiredKeys::read_with_spare(&*disk, &dir)?;
@@ -134,12 +134,12 @@ impl Keychain {
         Ok(Self { source, notes: Some(notes), lacked_key_at_start, ..Self::of(keys) })
     }
 
-    /// The same keys, of which nothing is written down.
+    /// A keychain with the same keys that doesn't maintain `seal.json`.
     pub fn without_notes(&self) -> Self {
         Self::of((**self.outer.load()).clone())
     }
 
-    /// Reads the keys again. Takes as long as a command takes. What can't be read leaves those before in force.
+    /// Reloads the keys. For a command, this blocks until it ends. If it fails, the current keys stay in use.
     pub fn read_again(&self) {
         let Some(source) = &self.source else { return };
         if let Err(error) = KeyFile::read(source).map_err(Into::into).and_then(|keys| self.install(Arc::new(keys))) {
@@ -152,7 +152,7 @@ impl Keychain {
         let mut locked = self.notes.as_ref().map(|notes| (notes, notes.written.lock()));
         if let Some((notes, written)) = &mut locked
             && let Some((required, _)) = written.clone()
-            // A wrong key file must not make its keys known.
+            // The keys of a wrong key file must not be recorded as spare ones, which a later start would accept.
             && (required.check(&keys).is_ok() || self.shares_key_with(&keys))
         {
             notes.save(written, required, &keys)?;
@@ -179,20 +179,21 @@ impl Keychain {
         self.lacked_key_at_start
     }
 
-    /// Whether there are any.
+    /// Whether the node has any key-encryption key.
     pub fn has_keys(&self) -> bool {
         self.outer.load().highest().is_some()
     }
 
-    /// Fields that did not open since the start.
+    /// The number of fields that have failed to decrypt since startup.
     pub fn unreadable(&self) -> u64 {
         self.unreadable.load(Ordering::Relaxed)
     }
 
-    /// Whether this node can open what the cluster has sealed. Writes down which keys that takes, before they are used.
+    /// Checks that this node has the keys that the cluster requires, and records them in `seal.json` before they are
+    /// used.
     ///
     /// # Errors
-    /// [`EncryptionError`]: a key is missing or another one, or can't be written down.
+    /// [`EncryptionError`] if a key is missing or different, or the file can't be written.
     pub fn unlock(&self, globals: &Globals, sealing: &semel_records::data::Sealing) -> Result<(), EncryptionError> {
         let Some(formed) = &globals.formed else { return Ok(()) };
         self.judged(&RequiredKeys::of(formed.lineage_id, sealing))
@@ -213,17 +214,17 @@ impl Keychain {
         Ok(())
     }
 
-    /// The cipher of a tenant, or of the cluster: the null cipher where its fields are not sealed.
+    /// The cipher of a tenant, or of the cluster for `None`. In a cluster without encryption, it is the null cipher.
     ///
     /// # Errors
-    /// [`EncryptionError`] where keys are not at hand.
+    /// [`EncryptionError`] if a key is unavailable.
     pub fn cipher(&self, state: &impl State, tenant: Option<&Tenant>) -> Result<Arc<Cipher>, EncryptionError> {
         let table = state.key_table();
         if table.sealing.is_none() {
             return Ok(Arc::clone(&self.null));
         }
         let tenant = tenant.cloned();
-        // Never the null cipher instead: what is sealed was so from the first command on.
+        // A missing key is an error. Falling back to the null cipher would store plaintext in an encrypted cluster.
         let keys = table.data.get(&tenant).ok_or(EncryptionError::Absent("data"))?;
         if let Some((known, _)) = self.ciphers.lock().get(&tenant).filter(|(_, wrapped)| wrapped == keys) {
             return Ok(Arc::clone(known));
@@ -236,7 +237,7 @@ impl Keychain {
         let takes_clear = keys.keys.iter().any(|data| data.id == 0);
         let mut ciphers = self.ciphers.lock();
         if let Some((known, wrapped)) = ciphers.get_mut(&tenant) {
-            // Whoever holds it goes on with the keys of now.
+            // Update the cipher in place, so that everyone who holds it uses the current keys.
             known.replace(keys.current, opened, takes_clear);
             *wrapped = Arc::clone(keys);
             return Ok(Arc::clone(known));
@@ -245,17 +246,17 @@ impl Keychain {
         let cipher = Arc::new(Cipher::new(holder.lineage_id, tenant.clone(), keys.current, [], unreadable));
         cipher.replace(keys.current, opened, takes_clear);
         if ciphers.len() >= limits::CIPHERS_KEPT_MAX {
-            // Dropped, and wiped with the last call that uses them.
+            // The evicted keys are wiped once the last call that uses them ends.
             ciphers.clear();
         }
         ciphers.insert(tenant, (Arc::clone(&cipher), Arc::clone(keys)));
         Ok(cipher)
     }
 
-    /// The index key of a tenant; none where it stands in the state as it is.
+    /// Unwraps a tenant's index key. Returns `None` if it is stored unwrapped.
     ///
     /// # Errors
-    /// [`EncryptionError`] where keys are not at hand.
+    /// [`EncryptionError`] if a key is unavailable.
     pub fn index_key(
         &self,
         state: &impl State,
@@ -269,10 +270,10 @@ impl Keychain {
         holder.unwrap(Kind::Index, wrapped, &root).map(Some)
     }
 
-    /// The secret behind downstream keys; none where it stands in the state as it is.
+    /// Unwraps the secret from which downstream keys are derived. Returns `None` if it is stored unwrapped.
     ///
     /// # Errors
-    /// [`EncryptionError`] where keys are not at hand.
+    /// [`EncryptionError`] if a key is unavailable.
     pub fn downstream(&self, state: &impl State, wrapped: &Wrapped) -> Result<Option<Arc<Key>>, EncryptionError> {
         if wrapped.wrapping_id == 0 {
             return Ok(None);
@@ -299,22 +300,22 @@ impl Keychain {
         Ok((holder, holder.unwrap(Kind::Root, wrapped, outer)?))
     }
 
-    /// Forgets the keys of a tenant: whoever still holds its cipher opens nothing more with it.
+    /// Drops a tenant's keys. Anyone who still holds its cipher can decrypt nothing more with it.
     pub fn forget(&self, tenant: &Tenant) {
         if let Some((cipher, _)) = self.ciphers.lock().remove(&Some(tenant.clone())) {
             cipher.destroy();
         }
     }
 
-    /// Which key-encryption keys this node has: their ids, and what tells them apart.
+    /// The ids and check values of this node's key-encryption keys.
     pub fn held(&self) -> Vec<OuterKey> {
         fingerprints(&self.outer.load())
     }
 
-    /// Root keys that another key than the current one wraps, at most so many, wrapped by the current one.
+    /// Rewraps up to `max` root keys with the current key-encryption key, if an older one wraps them.
     ///
     /// # Errors
-    /// [`EncryptionError`] where keys are not at hand.
+    /// [`EncryptionError`] if a key is unavailable.
     pub fn rewrapped(&self, state: &impl State, max: usize) -> Result<Vec<Rewrapped>, EncryptionError> {
         let table = state.key_table();
         let Some(sealing) = table.sealing.clone() else { return Ok(Vec::new()) };
@@ -331,10 +332,10 @@ impl Keychain {
         Ok(rewrapped)
     }
 
-    /// A new data key of a tenant (the cluster's own: none), under its root key.
+    /// Generates the next data key of a tenant, or of the cluster for `None`, wrapped by its root key.
     ///
     /// # Errors
-    /// [`EncryptionError`] where keys are not at hand.
+    /// [`EncryptionError`] if a key is unavailable.
     pub fn next_data_key(&self, state: &impl State, of: Option<&Tenant>) -> Result<DataKey, EncryptionError> {
         let known = state.key_table().data.get(&of.cloned()).ok_or(EncryptionError::Absent("data"))?;
         let id = known.keys.iter().map(|key| key.id).max().unwrap_or(0) + 1;
@@ -342,12 +343,14 @@ impl Keychain {
         Ok(DataKey { id, key: holder.wrap(Kind::Data(id), &Key::generate(), &root, 1) })
     }
 
-    /// The first use of a tenant: fresh keys, wrapped where the cluster is sealed.
+    /// Builds the command that opens a tenant on its first use. It carries new keys, wrapped if the cluster is
+    /// encrypted.
     ///
     /// # Errors
-    /// [`EncryptionError`] where keys are not at hand.
+    /// [`EncryptionError`] if a key is unavailable.
     pub fn opening(&self, state: &impl State, tenant: &Tenant) -> Result<Logged, EncryptionError> {
-        // One that was opened before the cluster was sealed keeps its index key: names are hashed under it.
+        // A tenant from before encryption was enabled keeps its index key, because its records' names are hashed with
+        // it.
         let index = match state.tenant(tenant).filter(|opened| opened.index_key.wrapping_id == 0) {
             Some(opened) => Key::of(&opened.index_key.bytes.0).ok_or(EncryptionError::NotAuthentic)?,
             None => Key::generate(),
@@ -370,10 +373,11 @@ impl Keychain {
         .into())
     }
 
-    /// What seals a cluster that was formed without keys, under this key. The secret behind downstream keys stays what it is.
+    /// Builds the command that enables encryption with the key `outer` in an existing cluster. The downstream secret is
+    /// wrapped, but doesn't change.
     ///
     /// # Errors
-    /// [`EncryptionError`] where keys are not at hand, or can't be written down.
+    /// [`EncryptionError`] if a key is unavailable, or `seal.json` can't be written.
     pub fn enabling(
         &self,
         state: &impl State,
@@ -409,11 +413,11 @@ impl Keychain {
         Ok(Fresh { root_key, root, data_key, cipher })
     }
 
-    /// The first command of a cluster: sealed where keys are at hand. `token`: the first token and its scope in clear, made
-    /// under the secret that is drawn here.
+    /// Builds a cluster's first command. If this node has keys, the cluster is encrypted, and this wraps the downstream
+    /// `secret` and encrypts the scope of `init.first_token`, which must be given in plaintext.
     ///
     /// # Errors
-    /// [`EncryptionError`] where keys can't be written down.
+    /// [`EncryptionError`] if `seal.json` can't be written.
     pub fn founding(
         &self,
         (lineage_id, cluster_id): (LineageId, ClusterId),
@@ -438,7 +442,7 @@ impl Keychain {
     }
 }
 
-/// Keys that were just drawn.
+/// A newly generated root key and first data key.
 struct Fresh {
     root_key: Key,
     root: Wrapped,

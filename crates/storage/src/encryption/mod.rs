@@ -1,24 +1,29 @@
-//! Sealing: what stands between a caller's secrets and the bytes that are proposed and stored.
+//! Encryption at rest: callers' data is encrypted field by field before it is proposed to Raft or stored.
 //!
-//! A chain of keys, all of them 32 random bytes: a key-encryption key from outside wraps the **root key** of a tenant
-//! (or of the cluster), the root key wraps **data keys** and the **index key**, a data key seals fields. Wrapped keys are
-//! replicated state; unwrapped ones are in memory alone. What a field is bound to, byte for byte, is drawn in FORMAT.md.
+//! This is envelope encryption, with keys of 32 random bytes. An external **key-encryption key** (the *outer* key in
+//! type names) wraps the **root key** of each tenant and of the cluster. A root key wraps **data keys**, which encrypt
+//! fields, and the **index key**, which hashes names. Wrapped keys are replicated state. Unwrapped keys exist only in
+//! memory.
 //!
-//! - [`key`] is key material: shown nowhere, wiped when dropped.
-//! - [`cipher`] seals and opens fields, wraps and unwraps keys.
+//! As in AEAD libraries, to *seal* is to encrypt and authenticate, and to *open* is to verify and decrypt. This has
+//! nothing to do with the write-ahead log's seal frames. FORMAT.md gives the exact bytes of the associated data.
+//!
+//! - [`key`] holds key material, which is never printed and is wiped when dropped.
+//! - [`cipher`] seals and opens fields, and wraps and unwraps keys.
 //! - [`bundle`] encrypts three fields of a claim as one.
-//! - [`key_file`] reads key-encryption keys; [`required_keys`] remembers in the data directory which ones a cluster wants.
-//! - [`keychain`] finds the keys of a tenant in the replicated state, opened, for the rest of the node.
-//! - [`reencryption`] seals fields anew, where another data key has taken the place of theirs.
+//! - [`key_file`] reads key-encryption keys. [`required_keys`] records in the data directory which ones the cluster
+//!   needs.
+//! - [`keychain`] unwraps and caches tenants' keys from the replicated state.
+//! - [`reencryption`] re-encrypts fields after a data key has been rotated.
 //!
-//! Without keys there is the null cipher, key id 0, under which the bytes are the plaintext itself.
+//! A cluster without encryption uses the null cipher, with key id 0, whose output is the plaintext itself.
 //!
 //! # Invariants
 //!
-//! - S1. A field opens with the key, the tenant, the place, the field and the fence it was sealed with, or not at all.
-//! - S2. Nothing is sealed or hashed under a key whose entry isn't applied.
-//! - S3. In a sealed cluster nothing is taken for a field that is in clear.
-//! - S4. A field that doesn't open is counted and refused. It is never read as absent.
+//! - S1. A field decrypts only with the same key, tenant, subject, field type and fence that it was encrypted with.
+//! - S2. A key is not used to encrypt or hash anything until the log entry that creates it has been applied.
+//! - S3. In an encrypted cluster, plaintext is never accepted in place of an encrypted field.
+//! - S4. A field that fails to decrypt is counted and causes an error. It is never treated as absent.
 
 pub mod bundle;
 pub mod cipher;
@@ -34,10 +39,10 @@ pub use cipher::{Cipher, Subject};
 pub use keychain::Keychain;
 use semel_core::refusal::{Code, Refusal};
 
-/// Which field is sealed: a part of what it is bound to, so that fields can't be swapped.
+/// The type of an encrypted field. It is part of the associated data, so that fields can't be swapped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Field {
-    /// The joined identity.
+    /// The record's identity, as length-prefixed parts.
     Id,
     /// The plain fingerprint digests.
     Fingerprints,
@@ -55,7 +60,7 @@ pub enum Field {
     Evidence,
     /// An actor.
     Actor,
-    /// Who did what stands in an audit row of no record.
+    /// The actor of an audit row that belongs to no record.
     AuditActor,
     /// Detail of such a row.
     AuditDetail,
@@ -64,7 +69,8 @@ pub enum Field {
 }
 
 impl Field {
-    /// Its number and the version of what is inside. The parts of an outcome are one field and two schemas.
+    /// The field's number and schema in the associated data. An outcome's two parts share a number and differ in
+    /// schema.
     fn tag(self) -> (u8, u16) {
         match self {
             Field::Id => (1, 1),
@@ -97,25 +103,25 @@ impl From<EncryptionError> for Refusal {
     }
 }
 
-/// Why a field or a key does not open.
+/// Why a field can't be decrypted, or a key can't be unwrapped.
 #[derive(Debug, thiserror::Error)]
 pub enum EncryptionError {
-    /// It is sealed under a key that this node does not have.
+    /// It is encrypted with a data key that this node does not have.
     #[error("it is encrypted with data key {key_id}, which is unavailable")]
     KeyMissing {
-        /// The key.
+        /// The key's id.
         key_id: u32,
     },
-    /// It is not what was sealed there.
+    /// Authentication failed: the ciphertext was changed, or belongs somewhere else.
     #[error("authentication failed: the data was changed or moved")]
     NotAuthentic,
-    /// The key-encryption key is not at hand.
+    /// This node lacks the key-encryption key.
     #[error("encryption key {id} is unavailable")]
     OuterMissing {
         /// Its id.
         id: u32,
     },
-    /// Another key-encryption key of the same id is at hand.
+    /// This node has a different key-encryption key under the same id.
     #[error("encryption key {id} is not the key this cluster was encrypted with")]
     OuterDiffers {
         /// Its id.
@@ -124,7 +130,7 @@ pub enum EncryptionError {
     /// A wrapped key is missing in the state.
     #[error("its {0} key is missing from the state")]
     Absent(&'static str),
-    /// Which keys the cluster wants can't be kept in the data directory.
+    /// The list of required keys can't be written to the data directory.
     #[error("could not record which encryption keys the cluster needs")]
     Note(#[from] required_keys::RequiredKeysError),
 }

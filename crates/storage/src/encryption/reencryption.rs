@@ -1,4 +1,4 @@
-//! Re-encrypts fields after a data key has been rotated. Each keeps its plaintext and the place that it is bound to.
+//! Re-encryption of fields after a data key has been rotated. Each field keeps its plaintext, subject and fence.
 
 use semel_core::id::{Fence, RecordId, Tenant};
 use semel_records::{
@@ -12,7 +12,7 @@ use semel_records::{
 
 use super::{Cipher, EncryptionError, Field, Subject, bundle};
 
-/// Opens a field and seals it by the key of now.
+/// Decrypts a field, and encrypts it with the current key.
 fn renewed(
     cipher: &Cipher,
     (field, subject, fence): (Field, Subject, Option<Fence>),
@@ -24,7 +24,7 @@ fn renewed(
     }
 }
 
-/// As what the field at this place is sealed, and under which fence.
+/// The field type and fence with which the value at `place` is encrypted.
 fn sealed_as(place: &Place, head: &Head, row: impl Fn(u8) -> Option<std::sync::Arc<Row>>) -> (Field, Option<Fence>) {
     let outcome = || head.outcome().map(|outcome| outcome.fence);
     let point = || head.grant().and_then(|grant| grant.checkpoint.as_ref()).map(|point| point.fence);
@@ -67,10 +67,10 @@ fn bundled(cipher: &Cipher, record: &RecordRef, head: &Head) -> Result<Vec<Repla
     ])
 }
 
-/// The fields of a record that were not sealed by the key of now, sealed by it; none where there are none.
+/// Re-encrypts the fields of a record that aren't under the current key. Returns `None` if all are.
 ///
 /// # Errors
-/// [`EncryptionError`]: one doesn't open.
+/// [`EncryptionError`] if a field can't be decrypted.
 pub fn record(
     state: &impl State,
     cipher: &Cipher,
@@ -90,10 +90,10 @@ pub fn record(
     Ok((!resealed.fields.is_empty()).then_some(resealed))
 }
 
-/// The scope of a token, where it was not sealed by the key of now.
+/// Re-encrypts a token's scope. Returns `None` if it is already under the current key.
 ///
 /// # Errors
-/// [`EncryptionError`]: it doesn't open.
+/// [`EncryptionError`] if it can't be decrypted.
 pub fn token(cipher: &Cipher, token: &Token) -> Result<Option<ResealedToken>, EncryptionError> {
     if token.scope.key_id == cipher.current() {
         return Ok(None);

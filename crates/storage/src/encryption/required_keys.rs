@@ -1,5 +1,5 @@
-//! `seal.json` in the data directory: which key-encryption keys this node's cluster wants, so that a start without them
-//! ends before anything else happens.
+//! The list of required key-encryption keys, `seal.json` in the data directory. It lets a node that lacks one fail at
+//! startup, before it changes anything.
 
 use std::{path::Path, sync::Arc};
 
@@ -17,7 +17,7 @@ const NAME: &str = "seal.json";
 const TEMPORARY: &str = "seal.json.tmp";
 const VERSION: u32 = 1;
 
-/// Which keys a cluster wants, as a node has written it down.
+/// The keys that a cluster requires, as a node has recorded them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequiredKeys {
     /// The cluster's lineage.
@@ -31,18 +31,18 @@ pub struct RequiredKeys {
 /// The required keys, and the other keys of the node's key file, to which the cluster may rotate at any time.
 pub(super) type WithSpare = (RequiredKeys, Vec<OuterKey>);
 
-/// Why a node can't go on with the keys it has.
+/// Why a node can't start with the keys that it has.
 #[derive(Debug, thiserror::Error)]
 pub enum RequiredKeysError {
-    /// A key is not there.
+    /// A required key is missing.
     #[error("encryption key {id} is missing (found: {found}); nothing was changed")]
     Missing {
         /// Its id.
         id: u32,
-        /// The ids that are there.
+        /// The ids that the key file has.
         found: String,
     },
-    /// Another key bears its id.
+    /// The key file has a different key under a required id.
     #[error("encryption key {id} is not the key this cluster was encrypted with; nothing was changed")]
     Differs {
         /// Its id.
@@ -64,7 +64,7 @@ fn number(value: u32) -> Json {
 }
 
 impl RequiredKeys {
-    /// What the state of a cluster says.
+    /// The keys that a cluster's replicated state requires.
     pub fn of(lineage_id: LineageId, sealing: &Sealing) -> Self {
         Self { lineage_id, current: sealing.current, keys: sealing.keys.clone() }
     }
@@ -87,7 +87,7 @@ impl RequiredKeys {
         Json::object(members.into_iter().chain(spare)).to_text() + "\n"
     }
 
-    /// What this text says.
+    /// Parses the text of the file.
     ///
     /// # Errors
     /// [`RequiredKeysError::Damaged`] or [`RequiredKeysError::Version`].
@@ -121,7 +121,7 @@ impl RequiredKeys {
         Ok((Self { lineage_id, current, keys }, spare))
     }
 
-    /// What a node has written down; none where there is nothing. Changes nothing.
+    /// Reads the file, or returns `None` if there is none. Changes nothing.
     ///
     /// # Errors
     /// [`RequiredKeysError`].
@@ -143,10 +143,10 @@ impl RequiredKeys {
         Self::decode_with_spare(&text).map(Some)
     }
 
-    /// Writes it down, durable on return.
+    /// Replaces the file atomically and durably.
     ///
     /// # Errors
-    /// The disk's; what was there before is then still there.
+    /// A disk error. The previous file is then still there.
     pub fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
         self.write_with(&[], disk, dir)
     }
@@ -164,10 +164,10 @@ impl RequiredKeys {
         disk.sync_dir(dir)
     }
 
-    /// Whether all keys are there, and are the ones.
+    /// Checks that `keys` has every required key, with the right check value.
     ///
     /// # Errors
-    /// [`RequiredKeysError::Missing`] or [`RequiredKeysError::Differs`], for the first that is not.
+    /// [`RequiredKeysError::Missing`] or [`RequiredKeysError::Differs`], for the first key that fails.
     pub fn check(&self, keys: &KeyFile) -> Result<(), RequiredKeysError> {
         for OuterKey { id, check } in &self.keys {
             match keys.key(*id) {

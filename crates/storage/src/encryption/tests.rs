@@ -51,7 +51,7 @@ pub(super) fn bytes(hex: &str) -> Vec<u8> {
 
 /// The golden file was made by another implementation of the cipher.
 #[test]
-fn the_bytes_of_format_1_stay_what_they_are() {
+fn format_1_matches_its_golden_bytes() {
     let golden = golden();
     let acme = tenant("acme");
     let fields = [
@@ -92,7 +92,7 @@ fn the_bytes_of_format_1_stay_what_they_are() {
 }
 
 #[test]
-fn the_example_of_the_format_page_is_a_golden_one() {
+fn the_example_in_format_md_matches_the_golden_bytes() {
     let page = include_str!("FORMAT.md");
     let lines = page.lines().filter_map(|line| line.split_once(" |")).map(|(hex, _)| hex.trim());
     let hex: String = lines.filter(|hex| hex.bytes().all(|b| b.is_ascii_hexdigit() || b == b' ')).collect();
@@ -143,9 +143,9 @@ fn places() -> impl Strategy<Value = Place> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 256, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// S1: a field opens at its place, and at no other.
+    /// S1: a field decrypts only with the associated data that it was encrypted with.
     #[test]
-    fn a_field_opens_at_its_place_alone(here in places(), there in places(), plaintext: Vec<u8>) {
+    fn a_field_decrypts_only_with_its_own_associated_data(here in places(), there in places(), plaintext: Vec<u8>) {
         let sealed = here.cipher().seal_fenced(here.field, here.subject, Fence(here.fence), plaintext.clone());
         prop_assert_eq!(sealed.key_id, here.key_id);
         let opened = there.cipher().open_fenced(
@@ -161,7 +161,7 @@ proptest! {
     }
 
     #[test]
-    fn no_flipped_bit_opens(here in places(), plaintext in prop::collection::vec(any::<u8>(), 0..40)) {
+    fn a_flipped_or_truncated_ciphertext_is_rejected(here in places(), plaintext in prop::collection::vec(any::<u8>(), 0..40)) {
         let cipher = here.cipher();
         let sealed = cipher.seal(here.field, here.subject, plaintext);
         for bit in 0..sealed.len() * 8 {
@@ -183,7 +183,7 @@ proptest! {
     }
 }
 
-/// A sealed field opens where it is what was sealed, and never otherwise.
+/// Fuzzes a ciphertext. It decrypts only if it is unchanged.
 #[test]
 fn fuzz_sealed_field() {
     let here = Place { tenant: Some("a"), field: Field::Labels, subject: record(1), fence: 1, key_id: 2, lineage: 1 };
@@ -196,7 +196,8 @@ fn fuzz_sealed_field() {
         |bytes| {
             let field = Sealed { key_id: here.key_id, bytes: Blob(bytes.to_vec().into()) };
             let opened = cipher.open(here.field, here.subject, &field).ok();
-            // A kept input may be what an earlier run has sealed: under a nonce that none of these has.
+            // A saved fuzzer input may be a valid ciphertext from an earlier run, with a nonce that this run hasn't
+            // used.
             let is_of_this_run = sealed.iter().any(|sealed| bytes.starts_with(&sealed[..NONCE_BYTES]));
             match &opened {
                 Some(content) if !is_of_this_run => assert!(content.iter().all(|byte| *byte == 7)),
@@ -207,7 +208,7 @@ fn fuzz_sealed_field() {
     );
 }
 
-/// The files that sealing reads.
+/// Fuzzes the parsers of the key file and of `seal.json`.
 #[test]
 fn fuzz_key_file() {
     let file = format!("[[key]]\nid = 1\nkey = \"{}\"\n", "A".repeat(43) + "=");
@@ -218,7 +219,7 @@ fn fuzz_key_file() {
 }
 
 #[test]
-fn what_does_not_open_is_counted() {
+fn decryption_failures_are_counted() {
     let unreadable = Arc::default();
     let cipher = Cipher::new(LINEAGE, None, 1, [(1, key())], Arc::clone(&unreadable));
     let sealed = cipher.seal(Field::Reason, record(1), "why".as_bytes());
@@ -228,7 +229,7 @@ fn what_does_not_open_is_counted() {
         cipher.open(Field::Reason, record(1), &elsewhere),
         Err(EncryptionError::KeyMissing { key_id: 2 })
     ));
-    // S3: what is in clear is no field of a sealed tenant.
+    // S3: plaintext is rejected where fields are encrypted.
     assert!(matches!(
         cipher.open(Field::Reason, record(1), &Sealed::plain("why".as_bytes())),
         Err(EncryptionError::NotAuthentic)
@@ -239,7 +240,7 @@ fn what_does_not_open_is_counted() {
 }
 
 #[test]
-fn two_seals_of_one_text_differ() {
+fn encrypting_the_same_text_twice_gives_different_bytes() {
     let cipher = Cipher::new(LINEAGE, None, 1, [(1, key())], Arc::default());
     let seal = || cipher.seal(Field::Reason, record(1), "why".as_bytes());
     assert_ne!(seal(), seal());
@@ -290,7 +291,7 @@ fn a_key_file_that_others_can_read_is_refused() {
 }
 
 #[test]
-fn a_key_command_is_bounded_in_everything() {
+fn a_key_command_has_limited_time_output_and_environment() {
     let run = |script: &str| {
         let words = ["/bin/sh", "-c", script].map(str::to_owned);
         printed(&words, Duration::from_millis(1500))
@@ -310,7 +311,7 @@ fn noted() -> RequiredKeys {
 }
 
 #[test]
-fn a_start_with_other_keys_says_which_and_changes_nothing() {
+fn a_missing_or_different_key_is_named_in_the_error() {
     let keys = |text: String| KeyFile::parse(text.as_bytes()).ok().unwrap();
     let other = KEYS.replace("AAEC", "BAEC");
     noted().check(&keys(KEYS.to_owned())).unwrap();
@@ -324,7 +325,7 @@ fn a_start_with_other_keys_says_which_and_changes_nothing() {
 }
 
 #[test]
-fn what_is_noted_is_read_back() {
+fn the_list_of_required_keys_round_trips() {
     let disk = FaultDisk::new();
     let dir = PathBuf::from("/data");
     disk.create_dir_all(&dir).unwrap();
@@ -367,9 +368,9 @@ fn keychain() -> Keychain {
     Keychain::of(KeyFile::parse(KEYS.as_bytes()).ok().unwrap())
 }
 
-/// S2: of two first uses at once the first stands, and both nodes read its keys from the state.
+/// S2: if two nodes open a tenant at once, the first command to be applied wins, and both nodes use its keys.
 #[test]
-fn the_first_of_two_first_uses_stands() {
+fn of_two_concurrent_tenant_openings_the_first_applied_wins() {
     let (one, other) = (keychain(), keychain());
     let mut state = MemoryState::default();
     let secret = Key::of(&[9; 32]).unwrap();
@@ -389,7 +390,7 @@ fn the_first_of_two_first_uses_stands() {
     let formed = state.globals().formed.clone().unwrap();
     let downstream = other.downstream(&state, &formed.downstream_secret).unwrap().unwrap();
     assert!(downstream.is(&secret));
-    // The whole state is wrapped keys: neither the secret nor an index key stands in it.
+    // The state holds only wrapped keys: neither the secret nor an index key appears in plaintext.
     let dump: Vec<u8> = state.dump().into_values().flatten().collect();
     for plain in [secret.reveal(), index(&one).reveal()] {
         assert!(!dump.windows(32).any(|window| window == plain));
@@ -398,7 +399,7 @@ fn the_first_of_two_first_uses_stands() {
 }
 
 #[test]
-fn without_its_key_a_sealed_cluster_stays_shut() {
+fn an_encrypted_cluster_is_unusable_without_its_key() {
     let mut state = MemoryState::default();
     let secret = Key::of(&[9; 32]).unwrap();
     run(&mut state, keychain().founding((LINEAGE, ClusterId([2; 16])), init(), &secret).unwrap());
@@ -413,14 +414,14 @@ fn without_its_key_a_sealed_cluster_stays_shut() {
     assert!(matches!(keychain().cipher(&state, Some(&tenant("b"))), Err(EncryptionError::Absent("data"))));
     let refusal = semel_core::refusal::Refusal::from(none.cipher(&state, None).err().unwrap());
     assert_eq!(refusal.code, semel_core::refusal::Code::Unavailable);
-    // Opened without keys, as by a node that has not heard of the sealing yet.
+    // A tenant is opened without keys, as by a node that doesn't know yet that encryption is enabled.
     let plain = Keychain::default().opening(&MemoryState::default(), &tenant("b")).unwrap();
     let answers = apply(&mut state, &Entry { time: Time(9), commands: vec![Arc::new(plain)] });
     assert!(answers[0].answer.is_err() && state.tenant(&tenant("b")).is_none());
 }
 
 #[test]
-fn without_keys_nothing_is_sealed() {
+fn without_keys_nothing_is_encrypted() {
     let mut state = MemoryState::default();
     let none = Keychain::default();
     let secret = Key::of(&[9; 32]).unwrap();
@@ -440,7 +441,7 @@ fn two_keys() -> KeyFile {
     KeyFile::parse(format!("{KEYS}{other}").as_bytes()).ok().unwrap()
 }
 
-/// A cluster that was formed under key 1, with a tenant, at a node that has key 2 as well.
+/// A cluster that was formed under key 1, with a tenant that `keys` has opened.
 fn opened_under(keys: &Keychain) -> MemoryState {
     let mut state = MemoryState::default();
     let secret = Key::of(&[9; 32]).unwrap();
@@ -451,7 +452,7 @@ fn opened_under(keys: &Keychain) -> MemoryState {
 }
 
 #[test]
-fn root_keys_open_under_another_key_and_say_the_same() {
+fn rewrapped_root_keys_still_decrypt_older_fields() {
     let both = Keychain::of(two_keys());
     let mut state = opened_under(&both);
     let acme = tenant("acme");
@@ -466,7 +467,7 @@ fn root_keys_open_under_another_key_and_say_the_same() {
     let roots = both.rewrapped(&state, 9).unwrap();
     assert_eq!(roots.len(), 2);
     run(&mut state, Command::RootsRewrapped(&RootsRewrapped { roots }).into());
-    // A node that never had the first key opens what was sealed before.
+    // A node that never had the first key can decrypt fields from before the rotation.
     let text = format!("[[key]]{}", std::str::from_utf8(TWO_ALONE).unwrap());
     let later = Keychain::of(KeyFile::parse(text.as_bytes()).ok().unwrap());
     let opened = later.cipher(&state, Some(&acme)).unwrap().open(Field::Reason, record(1), &sealed).unwrap();
@@ -476,9 +477,9 @@ fn root_keys_open_under_another_key_and_say_the_same() {
 
 const TWO_ALONE: &[u8] = b"\nid = 2\nkey = \"BBECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=\"\n";
 
-/// Whoever holds a cipher goes on with the keys of now, and with none once they are destroyed.
+/// A shared cipher switches to a new data key, and stops working once its keys are destroyed.
 #[test]
-fn a_cipher_follows_its_keys() {
+fn a_shared_cipher_follows_key_rotation_and_destruction() {
     let keys = keychain();
     let mut state = opened_under(&keys);
     let acme = tenant("acme");
@@ -500,7 +501,7 @@ fn a_cipher_follows_its_keys() {
     keys.forget(&acme);
     assert!(opened(&first).is_err() && opened(&second).is_err());
     let third = cipher.seal(Field::Reason, record(1), "too late".as_bytes());
-    assert!(third.key_id != 0 && opened(&third).is_err(), "nobody opens it, and it is not in clear");
+    assert!(third.key_id != 0 && opened(&third).is_err(), "it is neither plaintext nor decryptable");
 }
 
 /// A node can replace its state with one that never had the keys that it has cached.

@@ -1,5 +1,7 @@
-//! A layer's part of the deadline index: moments in their order, and the records of each moment in none. The commands of an entry
-//! share a few moments, and most leases are gone again before anybody asks what is due.
+//! The deadline index's changes in one overlay layer: an ordered map from times to unordered sets of records.
+//!
+//! That makes writes cheap. The commands of an entry share a few deadlines, and most leases end before any scan has to
+//! sort them.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
@@ -8,20 +10,21 @@ use semel_records::data::{Deadline, RecordRef};
 
 use super::layer::{Map, Slot, ascending, put_slot};
 
-/// A moment that has room for so many times its records gives the rest back: only they are counted as memory.
+/// A time's map is shrunk once its capacity exceeds this multiple of its length, because only the length is counted as
+/// memory.
 const SPARSE: usize = 8;
 
-/// No moment in it is without records.
+/// The changes by time. No time has an empty map.
 #[derive(Debug, Default)]
 pub(super) struct Deadlines(BTreeMap<Time, Map<RecordRef, Slot<Deadline>>>);
 
 impl Deadlines {
-    /// None where this place has not changed; then none where its entry was removed.
+    /// Returns `None` if this layer hasn't changed the entry, and `Some(None)` if it has removed it.
     pub(crate) fn get(&self, at: Time, record: &RecordRef) -> Option<Option<Deadline>> {
         Some(self.0.get(&at)?.get(record)?.value)
     }
 
-    /// Writes or removes an entry, and keeps count of the memory that they take in `bytes`.
+    /// Writes or removes an entry, and updates the memory usage in `bytes`.
     pub(crate) fn put(&mut self, at: Time, record: &RecordRef, slot: Slot<Deadline>, bytes: &mut usize) {
         let mut moment = match self.0.entry(at) {
             Entry::Occupied(moment) => moment,
@@ -36,7 +39,7 @@ impl Deadlines {
         }
     }
 
-    /// What has changed from one moment up to another one, in the order of the keys; none where an entry was removed.
+    /// The changes from `from` to `upto` inclusive, in key order. `None` marks a removed entry.
     pub(crate) fn between(&self, from: Time, upto: Time) -> impl Iterator<Item = (Time, &RecordRef, Option<Deadline>)> {
         let moments = self.0.range(from..).take_while(move |(at, _)| **at <= upto);
         moments.flat_map(|(at, records)| ascending(records.keys()).map(|record| (*at, record, records[record].value)))
@@ -51,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leases_that_are_gone_leave_no_room_behind() {
+    fn ended_leases_release_their_memory() {
         let (at, tenant) = (Time(7), Tenant::parse("acme").unwrap());
         let record =
             |n| RecordRef { tenant: tenant.clone(), operation: KeyedHash([0; 16]), record: KeyedHash([n; 16]) };

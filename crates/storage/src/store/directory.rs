@@ -1,8 +1,8 @@
-//! Where engines live on the disk, and how one takes the place of another.
+//! Engine generations on disk: opening the current engine, and replacing it with a new one.
 //!
-//! Each engine has a directory of its own, `KIND-GENERATION`. A state that comes from a snapshot file is loaded into the
-//! next generation while readers go on with the present one; when it is whole, the older one is retired, and its files go
-//! with the last reader. A crash at any point leaves at most a generation too many, which the next start deletes.
+//! Each engine has its own directory, `KIND-GENERATION`. A snapshot is loaded into the next generation while readers
+//! keep using the current one. When the load is complete, the old generation is retired, and its files are deleted
+//! after its last reader ends. A crash at any point leaves at most one extra generation, which the next start deletes.
 
 use std::{
     fs, io,
@@ -38,7 +38,7 @@ impl EngineKind {
     /// Every kind, for options and for tests that run on all of them.
     pub const ALL: [Self; 3] = [Self::Fjall, Self::Sled, Self::Memory];
 
-    /// The word for it in options and in directory names.
+    /// Its name in the configuration and in directory names.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Fjall => fjall::NAME,
@@ -67,11 +67,12 @@ impl std::str::FromStr for EngineKind {
     }
 }
 
-/// Opens the engine at `path`, which is created where it is missing. A panic in the engine is damage like any other, and so
-/// is the mark that an error or a panic of an earlier day has left.
+/// Opens or creates the engine at `path`. A panic in the engine is reported as damage, and so is the marker file that
+/// an earlier error or panic has left.
 ///
 /// # Errors
-/// [`EngineError::Locked`] when another process has it; [`EngineError::Damaged`] when it is to be deleted and rebuilt.
+/// [`EngineError::Locked`] if another process has it open, or [`EngineError::Damaged`] if it must be deleted and
+/// rebuilt.
 pub fn open(kind: EngineKind, path: &Path) -> Result<Arc<dyn Engine>, EngineError> {
     let open = || -> Result<Arc<dyn Engine>, EngineError> {
         if kind != EngineKind::Memory && is_condemned(path) {
@@ -87,7 +88,7 @@ pub fn open(kind: EngineKind, path: &Path) -> Result<Arc<dyn Engine>, EngineErro
     caught(kind.name(), open)
 }
 
-/// The directory that holds a node's engine, present and past.
+/// The directory that holds a node's engine generations.
 #[derive(Clone, Debug)]
 pub struct EngineDirectory {
     root: PathBuf,
@@ -108,7 +109,7 @@ impl OpenEngine for EngineDirectory {
         self.open_next()
     }
 
-    /// The newest whole generation is the one that the next start opens: nothing has to be written down.
+    /// Nothing needs to be recorded, because the next start opens the newest complete generation.
     fn adopt(&self) -> Result<(), EngineError> {
         Ok(())
     }
@@ -120,9 +121,9 @@ impl OpenEngine for EngineDirectory {
 
 /// What [`EngineDirectory::open`] found.
 pub struct Opened {
-    /// The newest whole engine, or an empty one.
+    /// The newest completely loaded engine, or an empty one.
     pub engine: Arc<dyn Engine>,
-    /// Why generations were deleted that looked better than the one opened: damage, or a load that was cut short.
+    /// Newer generations that were deleted because they were damaged or only partly loaded.
     pub discarded: Vec<Discarded>,
 }
 
@@ -131,19 +132,19 @@ pub struct Opened {
 pub struct Discarded {
     /// Its directory.
     pub path: PathBuf,
-    /// The damage; `None` for a load that was cut short.
+    /// The damage, or `None` for an interrupted load.
     pub damage: Option<EngineError>,
 }
 
 impl EngineDirectory {
-    /// The engines below `root`, of which `kind` is the one wanted.
+    /// Manages engines of this `kind` below `root`.
     pub fn new(root: impl Into<PathBuf>, kind: EngineKind) -> Self {
         Self { root: root.into(), kind }
     }
 
-    /// Opens the newest engine that holds `whole_key`, the key that a load writes last. Whatever else lies in this
-    /// directory, other kinds of engine too, is deleted: all of it can be rebuilt. Without such an engine an empty one is
-    /// opened, and the caller loads it.
+    /// Opens the newest engine that holds `whole_key`, the key that a load writes last. All other generations are
+    /// deleted, including those of other engine kinds, since they can be rebuilt. If there is no such engine, this
+    /// opens an empty one for the caller to load.
     ///
     /// # Errors
     /// [`EngineError::Locked`], or the directory cannot be used.
@@ -171,8 +172,8 @@ impl EngineDirectory {
         Ok(Opened { engine, discarded })
     }
 
-    /// Opens an empty engine beside the present one, to be loaded. When it is whole, switch to it and
-    /// [retire](Engine::retire) the one before.
+    /// Opens an empty engine as the next generation. Once it is loaded, switch to it and [retire](Engine::retire) the
+    /// previous one.
     ///
     /// # Errors
     /// The directory cannot be used, or the engine does not open.
@@ -184,7 +185,7 @@ impl EngineDirectory {
         let generation = self.generations()?.iter().map(|(_, _, generation)| generation + 1).max().unwrap_or(1);
         let path = self.root.join(format!("{}-{generation:08}", self.kind));
         open(self.kind, &path).inspect_err(|_| {
-            // On a full disk it is tried again and again: what each try leaves must not add up.
+            // On a full disk this is retried repeatedly, so failed attempts must not accumulate.
             let _ = OsDisk.remove_dir_all(&path);
         })
     }
@@ -215,13 +216,13 @@ fn unusable(error: impl std::error::Error + Send + Sync + 'static) -> EngineErro
     EngineError::Directory(EngineCause::new(error))
 }
 
-/// The directory of one engine, deleted with the last user of its files once it is retired.
+/// An engine's directory. If the engine was retired, it is deleted when the last user drops this.
 pub(super) struct Place {
     path: PathBuf,
     fate: Mutex<Fate>,
 }
 
-/// What becomes of a directory with its last user.
+/// What happens to the directory when its last user is gone.
 enum Fate {
     Stays,
     IsDeleted,
@@ -233,7 +234,7 @@ impl Place {
         Self { path: path.to_owned(), fate: Mutex::new(Fate::Stays) }
     }
 
-    /// Bytes of the files in it.
+    /// The total size of its files.
     pub(super) fn bytes(&self) -> io::Result<u64> {
         OsDisk.bytes_below(&self.path)
     }

@@ -1,8 +1,9 @@
-//! The logical dump: a state as text, the same on every replica, engine and machine (R10).
+//! The logical dump: a state as text that is identical on every replica, engine and machine (R10).
 //!
-//! The first line is `position P`, the second the version of the text. Then a line a key, in key order: the key in hex, the
-//! length of its value, the SHA-256 of its value, and what it says ([`describe`]; FORMAT.md). Contents of callers and secrets are told by their length alone, the hash
-//! tells whether they are equal. What is one node's own (how far its log is applied, and who its members are) is left out.
+//! The first line is `position P`, and the second is the format's version. Then comes a line for each key, in key
+//! order: the key in hex, the value's length, its SHA-256, and a description ([`describe`]; see FORMAT.md). Callers'
+//! data and secrets appear only as lengths, and the hash shows whether they are equal. Node-local data (the last
+//! applied log entry and the membership) is left out.
 
 use std::io;
 
@@ -37,10 +38,10 @@ impl From<EngineError> for DumpError {
     }
 }
 
-/// Writes the dump of these rows, which come in key order, of a state at `position`.
+/// Writes the dump of the state at `position`. The rows must come in key order.
 ///
 /// # Errors
-/// Of the rows, or of `out`.
+/// An error from reading the rows or writing to `out`.
 pub fn write(
     position: Position,
     rows: impl Iterator<Item = Result<Row, EngineError>>,
@@ -56,7 +57,7 @@ pub fn write(
     Ok(())
 }
 
-/// Whether a key holds what is one node's own, and not the records'.
+/// Whether a key holds node-local data and not replicated state.
 pub fn is_local(key: &[u8]) -> bool {
     matches!(StoreKey::decode(key), Ok(StoreKey::Meta(name)) if name == META_MARK)
 }
@@ -76,7 +77,7 @@ mod tests {
     use crate::store::records::Mark;
 
     #[test]
-    fn a_dump_begins_with_the_position_and_leaves_out_what_is_the_nodes_own() {
+    fn a_dump_begins_with_the_position_and_omits_node_local_keys() {
         let rows = [
             (StoreKey::Meta(META_GLOBALS.into()).encode(), codec::encode(&Globals::default())),
             (StoreKey::Meta(META_MARK.into()).encode(), Mark::default().encode()),
@@ -92,7 +93,7 @@ mod tests {
 
     /// The worked example of FORMAT.md.
     #[test]
-    fn the_example_in_the_document_is_a_line_of_it() {
+    fn the_example_in_format_md_is_a_golden_line() {
         let format = include_str!("FORMAT.md");
         let example = format.split("```dump\n").nth(1).and_then(|rest| rest.split("```").next()).expect("an example");
         let text = include_str!("../../../../tests/golden/dump-v1.txt");

@@ -1,17 +1,17 @@
-//! What every storage engine under the state machine promises: one ordered key space of bytes, atomic batches, scans and
-//! a read view that does not stop writers.
+//! The storage engine interface: an ordered key-value store with atomic batches, range scans, and consistent read views
+//! that don't stop writers.
 //!
-//! The engine is a rebuildable index. Nothing here is a durable truth: the log and the snapshot files are, and whoever
-//! finds an engine damaged deletes it and loads it again from them. So no engine is ever asked for an fsync, and no
-//! engine decides what the log may forget.
+//! The engine is a rebuildable index. The log and the snapshot files are the source of truth, and a damaged engine is
+//! deleted and loaded again from them. So an engine is never asked to fsync, and never determines how far the log may
+//! be purged.
 //!
 //! # Invariants
 //!
-//! - E1. A batch is visible entirely or not at all, to readers and after a crash.
-//! - E2. Batches survive a killed process in the order written: what is found after it is the state after some batch, and
-//!   every batch before that one is in it. Which batch that was, the batch itself says (`last_applied` is one of its keys).
-//! - E3. A read view holds the state between two batches, whatever is written while it is read.
-//! - E4. After an error nothing more is written: the error is final and the node stops.
+//! - E1. A batch is visible entirely or not at all, both to readers and after a crash.
+//! - E2. If the process is killed, a prefix of the written batches survives. The state shows which batch was the last,
+//!   because every batch sets `last_applied`.
+//! - E3. A read view shows the state between two batches, whatever is written while it is read.
+//! - E4. An error is fatal: nothing more is written, and the node stops.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -21,29 +21,29 @@ use semel_core::limits;
 /// One row: a key and its value.
 pub type Row = (Bytes, Bytes);
 
-/// Rows in ascending order of their keys. Read lazily: what is held in memory does not grow with the range.
+/// Rows in ascending key order. They are read lazily, so memory use doesn't grow with the range.
 pub type Scan<'a, Value = Bytes> = Box<dyn Iterator<Item = Result<(Bytes, Value), EngineError>> + Send + 'a>;
 
-/// An ordered key space of bytes under the state machine. See the invariants E1 to E4 of this module.
+/// An ordered key-value store under the state machine. See this module's invariants E1 to E4.
 pub trait Engine: Send + Sync + 'static {
     /// The value stored under `key`.
     ///
     /// # Errors
-    /// When the engine cannot read: final (E4).
+    /// A read error, which is fatal (E4).
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
     /// The rows in `range`, in key order.
     ///
-    /// Weaker than a read view: a key that no batch touches while the scan runs is returned exactly once; one that a
-    /// batch touches meanwhile may be returned as it was before or after that batch. Whoever merges a scan with newer
-    /// values in memory takes those first and the scan second; then the newer values shadow whatever the scan may have missed.
+    /// This is weaker than a read view. A key that no batch changes during the scan is returned exactly once. A key
+    /// that a batch does change may be returned with its old or its new value. To merge a scan with newer values in
+    /// memory, capture those first and start the scan second, so that they shadow anything the scan misses.
     ///
     /// # Errors
-    /// When the engine cannot read: final (E4). An error in the middle is an item, and the last one.
+    /// A read error, which is fatal (E4). An error during the scan is its last item.
     fn scan(&self, range: &KeyRange) -> Result<Scan<'_>, EngineError>;
 
-    /// The same with the removed keys that the engine still has to step over, which have no value. Millions of those can stand before
-    /// the next row of [`Engine::scan`]; here the reader can stop among them. Which ones they are differs between replicas.
+    /// Like [`Engine::scan`], but also yields tombstones, as keys without a value. Millions of them can precede the
+    /// next live row, and this lets the reader pause among them. Which tombstones exist differs between replicas.
     ///
     /// # Errors
     /// As [`Engine::scan`].
@@ -54,19 +54,20 @@ pub trait Engine: Send + Sync + 'static {
     /// Applies all of `batch` or nothing (E1).
     ///
     /// # Errors
-    /// When the engine cannot write: final (E4), and how much of the batch is found after a restart is all or nothing.
+    /// A write error, which is fatal (E4). After a restart, the batch is either wholly present or absent.
     fn write(&self, batch: Batch) -> Result<(), EngineError>;
 
-    /// A view of the state as it is now (E3). Writers go on; an engine that has to remember what they overwrite makes them
-    /// wait when that memory is used up, so a view is read to its end or dropped, and not by the thread that writes.
+    /// A consistent view of the current state (E3). Writes continue meanwhile. But an engine that must keep overwritten
+    /// values in memory for the view blocks writers when that memory runs out. So read a view to its end or drop it,
+    /// and never read it on the thread that writes.
     ///
     /// # Errors
-    /// When the engine cannot read: final (E4).
+    /// A read error, which is fatal (E4).
     fn snapshot(&self) -> Result<Box<dyn EngineSnapshot>, EngineError>;
 
-    /// Fills an empty engine with `rows`, which come in strictly ascending order, and then writes `finish` as one batch.
-    /// Put the keys that make a state whole (`last_applied`) into `finish` and not into `rows`: an engine that lacks them
-    /// after a crash was loaded half and is good for nothing. Returns the number of rows loaded, those of `finish` apart.
+    /// Bulk-loads an empty engine with `rows`, which must ascend strictly, and then writes `finish` as one batch. Put
+    /// the key that marks the state as complete (`last_applied`) into `finish`, so that its absence reveals an
+    /// interrupted load. Returns the number of rows loaded, not counting `finish`.
     ///
     /// # Errors
     /// [`EngineError::NotEmpty`], [`EngineError::OutOfOrder`], the first error among `rows`, or a failed write.
@@ -75,66 +76,66 @@ pub trait Engine: Send + Sync + 'static {
     /// Bytes this engine takes on the disk (in memory, for an engine without one).
     ///
     /// # Errors
-    /// When the engine cannot be asked.
+    /// If the size can't be determined.
     fn disk_bytes(&self) -> Result<u64, EngineError>;
 
-    /// Free bytes that the disk must have before a batch of `bytes` bytes is written. An engine that can't be read any more
-    /// once a write has failed asks for more than it takes.
+    /// The free disk space required before a batch of `bytes` is written. An engine that becomes unreadable after a
+    /// failed write asks for a safety margin.
     fn room_for(&self, bytes: u64) -> u64 {
         bytes
     }
 
-    /// What batches suit this engine.
+    /// The size and age at which the overlay should flush to this engine.
     fn flush_at(&self) -> FlushAt {
         FlushAt { bytes: limits::OVERLAY_FLUSH_BYTES, age: Duration::from_millis(limits::OVERLAY_FLUSH_MS) }
     }
 
-    /// The node ends in order: what was written is handed to the system now, where an engine would keep it until its last user
-    /// lets go. Nothing hangs on it but how much of the log the next start reads.
+    /// Called at a clean shutdown, to hand buffered writes to the operating system without waiting for the engine's
+    /// last user. This only affects how much of the log the next start has to replay.
     fn settle(&self) {}
 
-    /// Starts to rewrite the files without the values deleted or overwritten so far, while writes go on. The receiver is told
-    /// when that is done, and closed if it fails or the disk has no space for it. `None` if this engine can't do that.
+    /// Starts a full compaction in the background, which removes the values deleted or overwritten so far. The receiver
+    /// fires when it is done, and is closed if it fails or lacks disk space. Returns `None` if the engine can't
+    /// compact.
     fn compact(&self) -> Option<tokio::sync::oneshot::Receiver<()>> {
         None
     }
 
-    /// Another engine has taken the place of this one: its files are deleted once its last user, views included, lets go.
+    /// Marks the engine as replaced. Its files are deleted once its last user, including views, is dropped.
     fn retire(&self);
 
-    /// As [`Engine::retire`], but its files are moved into the directory `to` instead of deleted. Where there are no files,
-    /// nothing is to be done.
+    /// Like [`Engine::retire`], but moves the files into the directory `to`. Does nothing for an engine without files.
     fn put_aside(&self, to: &Path);
 }
 
-/// When changes in memory become a batch: by whichever comes first.
+/// The thresholds at which the overlay is flushed, whichever is reached first.
 #[derive(Clone, Copy, Debug)]
 pub struct FlushAt {
-    /// The memory that they take, bytes.
+    /// The memory that the unflushed changes take, in bytes.
     pub bytes: usize,
-    /// How long ago the last batch was.
+    /// The time since the last flush.
     pub age: Duration,
 }
 
-/// What [`Engine::load_sorted`] reads: rows, or the reason why there are no more, usually a damaged source.
+/// The input of [`Engine::load_sorted`]. An error, usually from a damaged source, ends it.
 pub type LoadRows<'a> = &'a mut (dyn Iterator<Item = Result<Row, EngineError>> + Send);
 
 /// A read view on an engine: the state between two batches (E3).
 pub trait EngineSnapshot: Send {
-    /// The value stored under `key` in this view. Only before the scan: the view of some engines is used up by it.
+    /// The value of `key` in this view. Call it before the scan, which consumes the view.
     ///
     /// # Errors
-    /// When the engine cannot read: final (E4).
+    /// A read error, which is fatal (E4).
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
     /// All rows of this view, in key order. Dropping the scan ends the view.
     ///
     /// # Errors
-    /// When the engine cannot read: final (E4).
+    /// A read error, which is fatal (E4).
     fn into_scan(self: Box<Self>) -> Result<Scan<'static>, EngineError>;
 }
 
-/// The keys from `start` up to and without `end`; without an `end`, all keys from `start` on.
+/// The half-open key range `start..end`, or `start..` if there is no `end`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyRange {
     start: Bytes,
@@ -147,7 +148,7 @@ impl KeyRange {
         Self { start: Bytes::new(), end: None }
     }
 
-    /// The keys from `start` up to and without `end`. Empty where `end` is not above `start`.
+    /// The keys in `start..end`. The range is empty unless `end` is above `start`.
     pub fn new(start: impl Into<Bytes>, end: impl Into<Bytes>) -> Self {
         Self { start: start.into(), end: Some(end.into()) }
     }
@@ -160,8 +161,8 @@ impl KeyRange {
     /// The keys that begin with `prefix`.
     pub fn prefix(prefix: impl Into<Bytes>) -> Self {
         let start = prefix.into();
-        // The first key after them is the prefix with its last byte raised; bytes that are at their largest are cut
-        // first, and a prefix of nothing else has no key after it.
+        // The end is the prefix with its last byte incremented, after dropping trailing 0xff bytes. A prefix of only
+        // 0xff bytes has no end.
         let end = start.iter().rposition(|byte| *byte != u8::MAX).map(|last| {
             let mut end = start[..=last].to_vec();
             end[last] += 1;
@@ -170,7 +171,7 @@ impl KeyRange {
         Self { start, end }
     }
 
-    /// What is left of this range after `key`: where a scan goes on that stopped there.
+    /// The rest of this range after `key`, for resuming a scan.
     #[must_use]
     pub fn after(&self, key: &[u8]) -> Self {
         let start = successor(key);
@@ -182,7 +183,7 @@ impl KeyRange {
         &self.start
     }
 
-    /// The first key that is no longer in this range, if it has an end.
+    /// The exclusive end of the range, if it has one.
     pub fn end(&self) -> Option<&Bytes> {
         self.end.as_ref()
     }
@@ -192,8 +193,8 @@ impl KeyRange {
         key >= self.start.as_ref() && self.end.as_ref().is_none_or(|end| key < end.as_ref())
     }
 
-    /// Whether no key can lie in this range. The ordered maps of the standard library panic on a range that runs
-    /// backwards, so whoever hands one over asks first.
+    /// Whether the range contains no key. Check this before passing it to a `BTreeMap`, which panics on a reversed
+    /// range.
     pub fn is_empty(&self) -> bool {
         self.end.as_ref().is_some_and(|end| *end <= self.start)
     }
@@ -207,8 +208,8 @@ pub(super) fn successor(key: &[u8]) -> Bytes {
     Bytes::from(next)
 }
 
-/// Puts and deletes that are applied together. The keys come in strictly ascending order: sorted runs are what the engines
-/// write fastest, and one key twice in one batch would leave its value to the engine's taste.
+/// Puts and deletes that are applied atomically. The keys must ascend strictly: engines write sorted input fastest, and
+/// with a duplicate key the result would depend on the engine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {
     changes: Vec<(Bytes, Option<Bytes>)>,
@@ -221,7 +222,7 @@ impl Batch {
         Self::default()
     }
 
-    /// An empty batch with room for `changes` of them.
+    /// An empty batch with capacity for this many changes.
     pub fn with_capacity(changes: usize) -> Self {
         Self { changes: Vec::with_capacity(changes), bytes: 0 }
     }
@@ -272,7 +273,7 @@ impl Batch {
 }
 
 impl From<Vec<(Bytes, Option<Bytes>)>> for Batch {
-    /// Of changes in any order; the more of them are in order already, the faster.
+    /// Sorts the changes, which is faster if they are mostly in order.
     ///
     /// # Panics
     /// When a key comes twice.
@@ -293,7 +294,7 @@ impl IntoIterator for Batch {
     }
 }
 
-/// Checks the order of rows on their way into an empty engine, which for some engines is what keeps their files sound.
+/// Checks that rows being bulk-loaded ascend strictly. Some engines would otherwise write corrupt files.
 pub(super) struct Ascending {
     last: Option<Bytes>,
 }
@@ -312,7 +313,7 @@ impl Ascending {
     }
 }
 
-/// Why an engine could not do what was asked. All of these are final for the engine they come from (E4).
+/// Why an engine operation failed. Every error is fatal for its engine (E4).
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum EngineError {
     /// The files could not be opened or are inconsistent. Delete them and build the engine again.
@@ -320,10 +321,10 @@ pub enum EngineError {
     Damaged {
         /// The engine's name.
         engine: &'static str,
-        /// What it said, or its panic message.
+        /// The engine's error or panic message.
         reason: String,
     },
-    /// Another process, or another handle of this one, holds the files. Not damage: nothing may be deleted.
+    /// Another process or handle has the files open. This is not damage, so nothing may be deleted.
     #[error("the {engine} store is in use by another process")]
     Locked {
         /// The engine's name.
@@ -334,7 +335,7 @@ pub enum EngineError {
     Read {
         /// The engine's name.
         engine: &'static str,
-        /// What the engine said.
+        /// The engine's error.
         #[source]
         source: EngineCause,
     },
@@ -343,17 +344,17 @@ pub enum EngineError {
     Write {
         /// The engine's name.
         engine: &'static str,
-        /// What the engine said.
+        /// The engine's error.
         #[source]
         source: EngineCause,
     },
-    /// An earlier write failed, and the engine takes no more.
+    /// An earlier write failed, so the engine accepts no more.
     #[error("the {engine} store stopped after a failed write")]
     Stopped {
         /// The engine's name.
         engine: &'static str,
     },
-    /// Rows were to be loaded into an engine that holds some.
+    /// A bulk load was attempted on an engine that isn't empty.
     #[error("rows can only be loaded into an empty store")]
     NotEmpty,
     /// Rows to be loaded did not come in strictly ascending order.
@@ -367,13 +368,13 @@ pub enum EngineError {
     Directory(#[source] EngineCause),
 }
 
-/// The error of an engine's own kind below an [`EngineError`], shared so that the error can be handed to all who wait.
+/// The engine-specific cause of an [`EngineError`]. It is reference-counted, so that every waiter can get a clone.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error(transparent)]
 pub struct EngineCause(Arc<dyn std::error::Error + Send + Sync>);
 
 impl EngineCause {
-    /// Wraps the error of an engine's own kind.
+    /// Wraps an engine-specific error.
     pub fn new(error: impl std::error::Error + Send + Sync + 'static) -> Self {
         Self(Arc::new(error))
     }
@@ -402,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_after_a_key_starts_behind_it_and_never_grows() {
+    fn a_range_after_a_key_excludes_it_and_never_grows() {
         let range = KeyRange::new(&b"c"[..], &b"f"[..]);
         assert!(!range.after(b"d").contains(b"d"));
         assert!(range.after(b"d").contains(b"d\0"));

@@ -37,20 +37,20 @@ pub(super) const NAME: &str = "fjall";
 /// The file that is locked while the engine is in use.
 const LOCK: &str = "lock";
 
-/// The engine on fjall's tree.
+/// The engine built on fjall's `lsm-tree` crate.
 pub struct FjallEngine {
     store: Arc<Store>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl FjallEngine {
-    /// Opens the engine at `path`, which is created where it is missing.
+    /// Opens or creates the engine at `path`.
     ///
     /// # Errors
     /// [`EngineError::Locked`], or [`EngineError::Damaged`] for everything else that keeps it from opening.
     ///
     /// # Panics
-    /// On some damage: callers go through [`super::directory::open`], which reports that as damage too.
+    /// On some kinds of damage. Callers go through [`super::directory::open`], which reports the panic as damage.
     pub fn open(path: &Path) -> Result<Self, EngineError> {
         fs::create_dir_all(path).map_err(not_opened)?;
         let lock = OsDisk.try_lock(&path.join(LOCK)).map_err(|error| match error.kind() {
@@ -156,7 +156,7 @@ impl EngineSnapshot for FjallSnapshot {
     }
 
     fn into_scan(self: Box<Self>) -> Result<Scan<'static>, EngineError> {
-        // The scan keeps its runs, and the directory must outlive both.
+        // The scan holds its runs open. Hold the store too, so that their directory isn't deleted first.
         let store = self.store;
         Ok(Box::new(scan::live(&self.runs, &KeyRange::all()).inspect(move |_| {
             let _held = &store;

@@ -1,6 +1,8 @@
-//! The record heads in one layer of the overlay. A head that will change again soon is kept decoded, and all others are
-//! kept encoded in contiguous memory. A decoded head is a dozen small allocations, and visiting those at the flush,
-//! when they have left the CPU caches, costs several times as much as encoding the head at once.
+//! The changed record heads in one layer of the overlay. A head is a record's state without its separately stored body.
+//!
+//! A head that will change again soon is kept decoded, and all others are kept encoded in contiguous memory. A decoded
+//! head is a dozen small allocations. Visiting those at the flush, when they have left the CPU caches, costs several
+//! times as much as encoding the head at once.
 
 use std::{collections::HashMap, ops::Range, sync::Arc};
 
@@ -14,7 +16,7 @@ use semel_records::{
 
 use super::layer::ENTRY_BYTES;
 
-/// Room that a chunk has left when a head is encoded into it, bytes: with a body inside, most take less.
+/// A new chunk is started when fewer bytes than this are left. Most heads are smaller, even with an inline body.
 const HEAD_ROOM: usize = 2 << 10;
 
 /// A head as a layer holds it.
@@ -26,7 +28,7 @@ enum Held {
 }
 
 impl Held {
-    /// Memory that goes when another takes its place, roughly, bytes.
+    /// The approximate memory that is freed when this entry is replaced, in bytes.
     fn bytes(&self) -> usize {
         match self {
             Held::Open(head) => 3 * ENTRY_BYTES + codec::size::of_head(head) as usize,
@@ -35,16 +37,17 @@ impl Held {
     }
 }
 
-/// The last head of each record that changed.
+/// The latest head of each record that changed.
 #[derive(Debug, Default)]
 pub(super) struct Heads {
     held: HashMap<RecordRef, Held, RandomState>,
     full: Vec<Bytes>,
-    /// The chunk behind those.
+    /// The chunk that is being filled.
     last: Vec<u8>,
 }
 
-/// A completed step is read by each later step of its request, and gets its windows when that finishes.
+/// Whether a head is likely to be written again soon. That includes a completed step of an open request: each later
+/// step reads it, and its retention windows are set when the request finishes.
 fn changes_soon(head: &Head) -> bool {
     matches!(head.stored, Stored::InProgress(_)) || head.evidence_until() == Some(WHILE_OPEN)
 }
@@ -54,24 +57,24 @@ fn range(start: u32, end: u32) -> Range<usize> {
 }
 
 impl Heads {
-    /// None, and room for as many as these: the next layer becomes about as large.
+    /// An empty set for the next layer, with capacity for as many heads as this one has.
     pub(crate) fn next(&self) -> Self {
         Self { held: HashMap::with_capacity_and_hasher(self.held.len(), RandomState::default()), ..Self::default() }
     }
 
-    /// None where the record has not changed; then none where it was removed.
+    /// Returns `None` if this layer hasn't changed the record, and `Some(None)` if it has removed it.
     pub(crate) fn get(&self, record: &RecordRef) -> Option<Option<Arc<Head>>> {
         self.held.get(record).map(|held| match *held {
             Held::Open(ref head) => Some(Arc::clone(head)),
             Held::Encoded { chunk, start, end } => {
                 let chunk = self.full.get(chunk as usize).map_or(&self.last[..], |full| full);
-                Some(Arc::new(codec::decode(&chunk[range(start, end)]).expect("it was encoded here")))
+                Some(Arc::new(codec::decode(&chunk[range(start, end)]).expect("`put` encoded this head")))
             }
             Held::Removed => None,
         })
     }
 
-    /// Writes or removes a head, and keeps count of the memory that they take in `bytes`.
+    /// Writes or removes a head, and updates the memory usage in `bytes`.
     pub(crate) fn put(&mut self, record: &RecordRef, head: Option<Arc<Head>>, bytes: &mut usize) {
         let held = match head {
             Some(head) if changes_soon(&head) => Held::Open(head),
@@ -97,7 +100,7 @@ impl Heads {
         self.held.keys()
     }
 
-    /// All of them as they are stored, in the order of their keys; none where one was removed.
+    /// All changed heads, encoded and in key order. `None` marks a removed record.
     pub(crate) fn encoded(&self) -> impl Iterator<Item = (&RecordRef, Option<Bytes>)> {
         let mut all: Vec<_> = self.held.iter().collect();
         all.sort_unstable_by_key(|(record, _)| *record);

@@ -1,6 +1,6 @@
-//! The partly received snapshot of a node, which outlasts a broken connection and a restart.
+//! Resumable snapshot transfer: keeps a partly received snapshot across broken connections and restarts.
 //!
-//! There is at most one. Nothing in it is trusted: it becomes a snapshot only after the whole file is verified (S1).
+//! There is at most one such file. It is not trusted, and becomes a snapshot only after all of it is verified (S1).
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -91,7 +91,7 @@ impl Inbox {
         self.partial.try_lock()?.as_ref().map(|partial| (partial.id, partial.received))
     }
 
-    /// Returns the offset at which the transfer of a file continues. Deletes the part of any other file.
+    /// Returns the offset at which the transfer of a file continues. Deletes the partial file of any other transfer.
     pub fn resume(&self, id: FileId) -> Result<u64, SnapshotError> {
         self.discard_if(|other| other != id)?;
         let received = self.partial.lock().as_ref().map(|partial| partial.received);

@@ -23,15 +23,16 @@ use super::{deadlines::Deadlines, engine::Batch, heads::Heads};
 
 pub(super) type Map<K, V> = HashMap<K, V, RandomState>;
 
-/// An entry of an ordered index: its value, or none where it was removed; and whether the layers below hold none, so that
-/// removing it again leaves nothing to write.
+/// A change to an entry of an ordered index. `value` is `None` for a removal. `is_new` means that no lower layer has
+/// the entry, so removing it again needs no tombstone.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Slot<V> {
     pub value: Option<V>,
     pub is_new: bool,
 }
 
-/// A place in a tenant's part of the since index, ordered as its key.
+/// A key in one tenant's part of the since index, which lists records by the time at which they entered a state. It
+/// sorts like the encoded key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct SincePlace {
     pub list: SinceList,
@@ -50,7 +51,7 @@ impl SincePlace {
     }
 }
 
-/// Keys and their last values, none where removed.
+/// Keys with their latest values. `None` marks a removal.
 pub(super) type Changes = Vec<(Vec<u8>, Option<Bytes>)>;
 
 /// What changed since the last flush.
@@ -61,24 +62,24 @@ pub(super) struct Layer {
     pub rows: Map<(RecordRef, u8), Option<Arc<Row>>>,
     pub counters: Map<Tenant, Map<Option<KeyedHash>, Counters>>,
     pub deadlines: Deadlines,
-    /// In no order: nearly all of them are removed again before anybody lists them.
+    /// Unordered, because nearly all entries are removed again before anything lists them.
     pub since: Map<Tenant, Map<SincePlace, Slot<Position>>>,
     pub audit: Map<(Option<Tenant>, u64), Option<Bytes>>,
     pub policies: Map<(Tenant, Option<KeyedHash>), Option<Bytes>>,
     pub tenants: Map<Tenant, ()>,
     pub tokens: BTreeMap<[u8; 10], Option<Arc<Token>>>,
-    /// Of the key table and the recovery policies, encoded.
+    /// Encoded rows of the key table and the recovery policies, and rarely changed meta values.
     pub keys: BTreeMap<Vec<u8>, Option<Bytes>>,
-    /// Whether the end of writes changed.
+    /// Whether the `Ended` record, which marks the end of the cluster's writes, has changed.
     pub ended: bool,
-    /// What the layer holds, roughly, bytes.
+    /// The layer's approximate memory usage, in bytes.
     pub bytes: usize,
 }
 
-/// Memory of an entry beside its value, bytes: key, map and pointers, rounded up.
+/// The memory overhead of an entry in bytes: its key, map slot and pointers, rounded up.
 pub(super) const ENTRY_BYTES: usize = 160;
 
-/// Puts a slot at this place, and keeps count of the memory that it takes.
+/// Writes or removes an index entry, and updates the memory usage in `bytes`.
 pub(super) fn put_slot<K: Eq + Hash, V>(slots: &mut Map<K, Slot<V>>, place: K, slot: Slot<V>, bytes: &mut usize) {
     let Slot { value, is_new } = slot;
     match slots.entry(place) {
@@ -94,7 +95,8 @@ pub(super) fn put_slot<K: Eq + Hash, V>(slots: &mut Map<K, Slot<V>>, place: K, s
     }
 }
 
-/// Each once, in order. By a heap: a page takes only the first few of tens of thousands.
+/// Sorts and deduplicates lazily. It uses a heap, because a page needs only the first few of tens of thousands of
+/// items.
 pub(super) fn ascending<T: Ord>(all: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
     let mut left: BinaryHeap<_> = all.map(Reverse).collect();
     std::iter::from_fn(move || {
@@ -110,7 +112,7 @@ fn of_all<K, V>(tenants: &Map<Tenant, Map<K, V>>) -> impl Iterator<Item = (&Tena
     tenants.iter().flat_map(|(tenant, own)| own.iter().map(move |(key, value)| (tenant, key, value)))
 }
 
-/// A batch in the making. Its keys and small values lie side by side in chunks, instead of in an allocation each.
+/// Builds a batch. Keys and small values are packed into shared chunks, to avoid an allocation for each.
 struct Packing {
     changes: Vec<(Bytes, Option<Bytes>)>,
     chunk: BytesMut,
@@ -153,7 +155,7 @@ impl Layer {
         put_slot(own, place, Slot { value: swept, is_new: true }, &mut self.bytes);
     }
 
-    /// The last value of every key that changed, with those of `others`.
+    /// A batch with the latest value of every changed key, plus `others`.
     pub(crate) fn batch(&self, others: &Changes) -> Batch {
         let most = 2 * self.heads.records().len() + others.len() + 1024;
         let mut all = Packing { changes: Vec::with_capacity(most), chunk: BytesMut::new(), scratch: Vec::new() };

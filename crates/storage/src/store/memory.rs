@@ -1,5 +1,5 @@
-//! An engine that holds everything in memory: for the simulation and for tests. It has no files, no threads and no order of
-//! its own that could differ from run to run.
+//! An in-memory engine for the simulation and tests. It is deterministic: it has no files or threads, and never
+//! iterates over a hash table.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -19,9 +19,10 @@ type Map = BTreeMap<Bytes, Bytes>;
 /// The engine in memory.
 #[derive(Debug, Default)]
 pub struct MemoryEngine {
-    /// Copied as a whole by the first write after a view was taken, and only then.
+    /// Copy-on-write: the first write after a view was taken copies the whole map.
     map: RwLock<Arc<Map>>,
-    /// Its keys once more, never iterated: most look-ups are for a key that is absent, and need not walk down the tree.
+    /// The same keys in a hash set, which is never iterated. Most lookups are for absent keys, and this answers them
+    /// faster.
     keys: RwLock<HashSet<Bytes, RandomState>>,
 }
 
@@ -47,7 +48,7 @@ impl Engine for MemoryEngine {
         let (map, mut keys) = (Arc::make_mut(&mut map), self.keys.write());
         for (key, value) in batch {
             if let Some(value) = value {
-                // Copies: a slice would keep all of its chunk.
+                // Copy the bytes, because a slice would keep the batch's whole chunk alive.
                 let key = Bytes::copy_from_slice(&key);
                 keys.insert(key.clone());
                 map.insert(key, Bytes::copy_from_slice(&value));
@@ -93,8 +94,8 @@ impl Engine for MemoryEngine {
     fn put_aside(&self, _: &std::path::Path) {}
 }
 
-/// A scan that takes a page at a time: held over the whole scan, a reference to the map would make the next write copy it. Pages grow
-/// from one row, which is all that most scans want.
+/// A scan that reads a page at a time, because holding a reference to the map would make the next write copy it. Pages
+/// start at one row, which is all that most scans need, and double from there.
 fn pages<'a>(mut rest: KeyRange, read: impl Fn(&KeyRange, usize) -> Vec<Row> + Send + 'a) -> Scan<'a> {
     let mut most = 1;
     let page = move || {

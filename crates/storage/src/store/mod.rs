@@ -1,11 +1,14 @@
-//! The store under the state machine: a rebuildable index of the records, and the snapshot files that are, with the log,
-//! the durable truth it is rebuilt from.
+//! The state machine's storage: a key-value engine with a write-behind overlay, and snapshot files.
 //!
-//! Read in this order: [`engine`] says what an ordered key space of bytes must promise; [`memory`] is the plainest engine
-//! that keeps those promises, [`fjall`] the default one, [`sled`] the other; [`directory`] opens them and lets
-//! one take the place of another.
-//! Above them, [`overlay`] is the replicated state that apply works on, and [`records`] what the node does with it.
-//! [`snapshot`] is the other half: files that hold a whole state. [`dump`] tells a state as text, the same on every replica.
+//! The snapshot files and the log are the source of truth. The engine is only an index that can be rebuilt from them.
+//!
+//! Read the modules in this order:
+//!
+//! 1. [`engine`] defines the interface of an ordered key-value engine. [`memory`] is the simplest implementation,
+//!    [`fjall`] the default and [`sled`] the alternative. [`directory`] opens and replaces engines.
+//! 2. [`overlay`] buffers writes in memory on top of an engine. The state machine applies entries to it.
+//! 3. [`records`] is the node's shared handle to that state, and flushes it in the background.
+//! 4. [`snapshot`] reads and writes files that hold a whole state. [`dump`] prints a state as text.
 
 mod deadlines;
 pub mod directory;
@@ -32,10 +35,10 @@ pub enum StoreError {
     /// The engine failed.
     #[error(transparent)]
     Engine(#[from] engine::EngineError),
-    /// The disk has no room for what is to be flushed.
+    /// The disk has no space for a flush.
     #[error("not enough disk space for the store")]
     NoRoom(#[source] std::io::Error),
-    /// The engine holds something that can't be read.
+    /// The engine holds a value that can't be decoded.
     #[error("the store holds a value that can't be read")]
     Codec(#[from] semel_records::codec::CodecError),
 }

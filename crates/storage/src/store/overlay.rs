@@ -1,5 +1,7 @@
-//! The replicated state over an engine: an overlay in memory that takes all writes, and the engine behind it. Reads look
-//! in the active layer, in the one that is being flushed, then in the engine.
+//! Write-behind overlay: the state machine's in-memory write buffer (a memtable) on top of a storage engine.
+//!
+//! All writes go to the active layer. A flush freezes that layer and writes it to the engine as one batch. Reads check
+//! the active layer, then the one that is being flushed, then the engine.
 
 mod due;
 mod head_cache;
@@ -42,7 +44,7 @@ use super::{
     layer::{Changes, ENTRY_BYTES, Layer, SincePlace, Slot},
 };
 
-/// The state in memory and the engine behind it.
+/// The replicated state: in-memory layers on top of an engine.
 pub struct Overlay {
     pub(super) engine: Arc<dyn Engine>,
     pub(super) active: Layer,
@@ -52,8 +54,8 @@ pub struct Overlay {
     gap_start: Option<Time>,
     loss: Option<Loss>,
     clocks: Vec<Reading>,
-    // Small and read by every command: held whole, bounded by tenants_max, policies_per_tenant_max and the
-    // number of tokens.
+    // These are small and read by every command, so they are held in memory in full. They are bounded by `tenants_max`,
+    // `policies_per_tenant_max` and the number of tokens.
     tenants: BTreeMap<Tenant, Arc<TenantState>>,
     policies: BTreeMap<(Tenant, Option<KeyedHash>), Arc<PolicyLevel>>,
     recovery: BTreeMap<(Tenant, Option<KeyedHash>), RecoveryPolicy>,
@@ -62,26 +64,27 @@ pub struct Overlay {
     lists: Lists,
     frontier: Mutex<Frontier>,
     head_cache: Mutex<HeadCache>,
-    /// Whether an entry is being applied: what is found then is about to change, and not remembered.
+    /// Whether an entry is being applied. Heads that are read then are about to change, so most aren't cached.
     is_applying: bool,
-    /// Up to where the heads of a closed tenant were removed: nothing comes before it any more.
+    /// The last head that was removed from a closed tenant. The next scan resumes after it.
     emptied_to: Option<RecordRef>,
     pub(super) touched: Vec<RecordRef>,
-    /// Their last heads, until the listener has heard of them. The layer keeps most of them only encoded.
+    /// The latest heads of the `touched` records, until the listener has seen them. The layer keeps most of them only
+    /// encoded.
     pub(super) written: HashMap<RecordRef, Option<Arc<Head>>, foldhash::fast::RandomState>,
     pub(super) events: Vec<(Position, Event)>,
-    /// Whether anybody wants to hear which records were touched.
+    /// Whether a listener is registered. Without one, touched records and events aren't collected.
     pub(super) is_heard: bool,
 }
 
-/// Ends the process. Where a test has put itself in the way of that, this task ends.
+/// Exits the process. If a test has intercepted fatal errors, this task panics instead.
 fn end(what: &str, why: impl Display) -> ! {
     fatal::end(format!("{what}: {why}"));
     panic!("{what}: {why}")
 }
 
 fn read<T>(result: Result<T, EngineError>) -> T {
-    // Apply has no answer for a read that fails, and a guess would differ between replicas.
+    // Applying an entry can't handle a failed read, and guessing would make the replicas diverge.
     result.unwrap_or_else(|error| end("the store can't be read", crate::ErrorChain(&error)))
 }
 
@@ -93,7 +96,7 @@ fn decoded_key(bytes: &[u8]) -> StoreKey {
     StoreKey::decode(bytes).unwrap_or_else(|error: CodecError| end("a key of the store can't be read", error))
 }
 
-/// The keys of a sealed cluster; with no sealing there are none.
+/// Reads the table of encryption keys. It is empty if the cluster isn't encrypted.
 fn key_table(engine: &dyn Engine) -> Result<KeyTable, super::StoreError> {
     let mut table = KeyTable::default();
     for name in [META_SEALING, META_ENABLED] {
@@ -112,10 +115,10 @@ fn key_table(engine: &dyn Engine) -> Result<KeyTable, super::StoreError> {
 }
 
 impl Overlay {
-    /// The state as an engine holds it.
+    /// Opens the state that an engine holds.
     ///
     /// # Errors
-    /// When the engine can't be read or holds something else.
+    /// If the engine can't be read, or holds data that can't be decoded.
     pub(super) fn open(engine: Arc<dyn Engine>) -> Result<Self, super::StoreError> {
         let globals = match engine.get(&StoreKey::Meta(META_GLOBALS.into()).encode())? {
             Some(bytes) => codec::decode(&bytes)?,
@@ -158,7 +161,8 @@ impl Overlay {
             }
         }
         let (keys, lists) = (key_table(&*engine)?, Lists::read(&*engine, tenants.keys())?);
-        // All that was swept and is not merged away yet stands in front of it: seconds, which the first entry would else take.
+        // Find the first deadline now. Skipping the tombstones before it can take seconds, which would otherwise delay
+        // the first entry.
         let first_due = engine.scan(&KeyRange::prefix(vec![keys::DEADLINES]))?.next().transpose()?;
         let due_from = match first_due.map(|(key, _)| StoreKey::decode(&key)).transpose()? {
             Some(StoreKey::Deadline(at, _)) => at,
@@ -203,7 +207,7 @@ impl Overlay {
         self.flushing.is_none() && self.active.bytes >= self.engine.flush_at().bytes
     }
 
-    /// Everything that a flush writes: the layer's changes, and the small state as of the same moment.
+    /// Freezes the active layer for a flush. Returns it with the encoded globals and tenants as of the same moment.
     pub(super) fn start_flush(&mut self) -> (Arc<Layer>, Changes) {
         let next = Layer { heads: self.active.heads.next(), ..Layer::default() };
         let layer = Arc::new(std::mem::replace(&mut self.active, next));
@@ -220,7 +224,8 @@ impl Overlay {
         (layer, small)
     }
 
-    /// The engine holds the flushed layer now. Whoever takes it drops it where nobody waits: it takes milliseconds.
+    /// Takes the flushed layer out of the overlay. Dropping it takes milliseconds, so the caller does that outside the
+    /// lock.
     pub(super) fn end_flush(&mut self) -> Option<Arc<Layer>> {
         let layer = self.flushing.take()?;
         let frontier = self.frontier.get_mut();
@@ -319,7 +324,7 @@ impl State for Overlay {
     }
 
     fn policy(&self, tenant: &Tenant, operation: Option<KeyedHash>) -> Option<Arc<PolicyLevel>> {
-        // Most operations and many tenants have none: asked before a key is made.
+        // Most operations and many tenants have no policy, so check before building a key.
         if self.policies.is_empty() {
             return None;
         }
@@ -373,10 +378,11 @@ impl State for Overlay {
     }
 
     fn records_of(&mut self, tenant: &Tenant, max: usize) -> Vec<(RecordRef, Arc<Head>)> {
-        // A tenant that is closed gets no new head: what was removed need not be stepped over again.
+        // A closed tenant gets no new heads, so resume after the last one removed instead of skipping its tombstones
+        // again.
         let mut after = self.emptied_to.take().filter(|record| record.tenant == *tenant);
         let mut found = Vec::new();
-        // Where a stretch ends differs between replicas, and what is applied must not.
+        // Where a chunk ends differs between replicas, and the result must not. So read on until there are `max` heads.
         while found.len() < max {
             let stretch = self.scan_heads(tenant, None, after.as_ref(), max - found.len());
             found.extend(stretch.found);

@@ -1,16 +1,16 @@
-//! The replicated state as the node holds it: applied in memory, flushed to an engine behind the hot path, and handed to
-//! snapshots as of a flush boundary.
+//! The node's shared handle to the replicated state. Entries are applied in memory, a background thread flushes the
+//! changes to the engine, and snapshots are taken between flushes.
 //!
 //! # Invariants
 //!
-//! - S1. Every flush is one batch that holds the final values of what changed, the mark (last applied, membership) and
-//!   the small state as of one log id. So an engine found after a crash is the state at its own mark, and the log from
-//!   there on makes it whole.
-//! - S2. A snapshot's mark and content come from the same view of the engine, never from live state.
-//! - S3. A full overlay slows proposals ([`Records::room`]); it never drops anything.
-//! - S4. Where the disk has no room, a flush is put off and the overlay keeps what it would have written: the log has it too.
-//! - S5. Nothing reaches the engine that the log here does not hold durably: what a member applies may be decided before its own
-//!   disk has it, and a store that is ahead of its log is taken for one whose log was lost.
+//! - S1. Every flush is one atomic batch as of one log id. It holds the latest values of all changed keys, the [`Mark`]
+//!   (last applied entry and membership) and the globals. So after a crash, the engine holds exactly the state at its
+//!   mark, and replaying the log from there restores the rest.
+//! - S2. A snapshot's mark and content come from the same view of the engine, never from the live state.
+//! - S3. A full overlay applies backpressure to proposals ([`Records::room`]). It never drops anything.
+//! - S4. If the disk has no space, the flush is deferred and the overlay keeps its changes. The log has them too.
+//! - S5. Nothing reaches the engine before the local log holds it durably. A node may apply a committed entry before
+//!   its own disk has it, and an engine that is ahead of its log would look as if the log had been lost.
 
 mod deferred_flush;
 mod rewrite;
@@ -52,23 +52,23 @@ use super::{
     overlay::Overlay,
 };
 
-/// The meta value that holds the mark.
+/// The name of the meta key that holds the [`Mark`].
 pub const META_MARK: &str = "mark";
 
-/// How far the log is applied, and the membership that holds there.
+/// The last applied log entry, and the membership at that entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mark {
     /// Index of the last applied entry; 0 with term 0 before the first.
     pub index: u64,
     /// Its term.
     pub term: u64,
-    /// The node that led then.
+    /// The leader that proposed it.
     pub node: u64,
     /// The last membership and its log id, as the consensus module encodes them.
     pub membership: Bytes,
 }
 
-/// The mark in the shape in which it is stored.
+/// The stored form of [`Mark`].
 #[derive(Encode, Decode)]
 struct StoredMark {
     index: u64,
@@ -78,7 +78,7 @@ struct StoredMark {
 }
 
 impl Mark {
-    /// As it is stored, under [`META_MARK`].
+    /// Encodes the mark as it is stored under [`META_MARK`].
     pub fn encode(&self) -> Bytes {
         let Self { index, term, node, membership } = self.clone();
         codec::encode(&StoredMark { index, term, node, membership: Blob(membership) })
@@ -92,15 +92,15 @@ impl Mark {
 
 /// A state as of one log id, to be written into a snapshot.
 pub struct View {
-    /// How far the log is applied in it.
+    /// The last log entry that it includes.
     pub mark: Mark,
-    /// Its small state: position, cluster time, cluster and lineage id.
+    /// Its globals: position, cluster time, cluster id and lineage id.
     pub globals: Globals,
     /// Its keys and values.
     pub rows: Box<dyn EngineSnapshot>,
 }
 
-/// Where engines come from: the newest whole one, and an empty one to load a snapshot into.
+/// A factory of engines: opens the current one, and creates empty ones to load snapshots into.
 pub trait OpenEngine: Send + Sync + 'static {
     /// The engine that is in use.
     ///
@@ -108,38 +108,39 @@ pub trait OpenEngine: Send + Sync + 'static {
     /// When it is damaged, in use or can't be opened.
     fn open(&self) -> Result<Arc<dyn Engine>, EngineError>;
 
-    /// An empty engine that takes the place of the one in use once it is whole ([`OpenEngine::adopt`]).
+    /// Creates an empty engine, which replaces the current one once it is loaded ([`OpenEngine::adopt`]).
     ///
     /// # Errors
-    /// When it can't be made.
+    /// If it can't be created.
     fn fresh(&self) -> Result<Arc<dyn Engine>, EngineError>;
 
     /// From now on the engine last made by [`OpenEngine::fresh`] is the one in use.
     ///
     /// # Errors
-    /// When that can't be made to last.
+    /// If the switch can't be made durable.
     fn adopt(&self) -> Result<(), EngineError>;
 
-    /// Whether files of another engine than that may still be there: they go with its last reader.
+    /// Whether files of a replaced engine may still exist. They are deleted when its last reader ends.
     fn keeps_others(&self) -> bool {
         false
     }
 }
 
-/// Who hears what an entry changed. Called while the state is locked: it must only take note.
+/// Is notified of the changes that each entry makes. It is called with the state locked, so it must return quickly.
 pub trait Listener: Send + Sync {
-    /// The records whose heads were written, the events with their positions, and the state as it is now.
+    /// Called after an entry with the records whose heads were written, the events with their positions, and the new
+    /// state.
     fn applied(&self, touched: Vec<RecordRef>, events: Vec<(Position, Event)>, state: &Overlay);
 
-    /// The entry itself.
+    /// Called with the entry itself, before [`Listener::applied`].
     fn logged(&self, entry: &Entry);
 
-    /// The whole state was replaced by a snapshot's.
+    /// Called when a snapshot has replaced the whole state.
     fn replaced(&self, _state: &Overlay) {}
 }
 
-/// Who is shown every entry with its answers: what is applied can be applied elsewhere, and compared. Called while the state
-/// is locked: it must only take note.
+/// Receives every entry with its answers, so that it can apply the entry elsewhere and compare. It is called with the
+/// state locked, so it must return quickly.
 pub trait Observer: Send + Sync {
     /// The entry, the answers to its commands, and the position that it led to.
     fn applied(&self, entry: &Entry, answers: &[Applied], position: Position);
@@ -153,11 +154,11 @@ struct Inner {
 /// The replicated state of this node.
 pub struct Records {
     inner: RwLock<Inner>,
-    /// Held by a flush, a snapshot or an install from begin to end: one at a time.
+    /// Serializes flushes, the start of snapshots, and snapshot installs.
     boundary: Mutex<()>,
     wanted: Mutex<Wanted>,
     wake: Condvar,
-    /// The same for a flusher without a thread.
+    /// The equivalent of `wake` for a flusher that runs as a task.
     wake_task: Notify,
     room: Notify,
     listener: OnceLock<Arc<dyn Listener>>,
@@ -169,28 +170,28 @@ pub struct Records {
     durable: RwLock<Option<Durable>>,
     space_guard: OnceLock<deferred_flush::SpaceGuard>,
     is_flush_deferred: AtomicBool,
-    /// The engine has failed for want of room, and writes no more: another takes its place once there is room.
+    /// Whether the engine has failed on a full disk. It takes no more writes, and is replaced once there is space.
     is_spent: AtomicBool,
     has_changed: AtomicBool,
 }
 
-/// Tells the first index that the log is not known to hold durably.
+/// Returns the first index that the log is not known to hold durably.
 pub type Durable = Arc<dyn Fn() -> u64 + Send + Sync>;
 
-/// What a flush writes: a layer, and the small state with the mark as of the same moment.
+/// What a flush writes: a frozen layer, and the globals, tenants and mark as of the same moment.
 struct Unfinished {
     layer: Arc<Layer>,
     small: Changes,
-    /// The first index after what is in it; 0 where nothing was applied.
+    /// One above the last log index that it includes, or 0 if nothing was applied.
     end: u64,
 }
 
-/// What flushes count. Clones share it.
+/// Metrics of flushes. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Measured {
     /// Batches given to the engine.
     pub flushes: Counter,
-    /// Time that one took, s.
+    /// The duration of a flush, in seconds.
     pub seconds: Histogram,
     /// Rows in them.
     pub rows: Counter,
@@ -203,22 +204,22 @@ struct Wanted {
     is_abandoned: bool,
 }
 
-/// Figures of the overlay, for metrics.
+/// Statistics of the overlay, for metrics.
 #[derive(Clone, Copy, Debug)]
 pub struct OverlayFigures {
-    /// Memory of what is not flushed yet, roughly, bytes.
+    /// The approximate memory that unflushed changes take, in bytes.
     pub bytes: usize,
-    /// The small state's position.
+    /// The position of the last applied command.
     pub position: Position,
     /// The last applied time.
     pub time: Time,
 }
 
 impl Records {
-    /// The state as an engine holds it.
+    /// Opens the state that an engine holds.
     ///
     /// # Errors
-    /// When the engine can't be read or holds something else.
+    /// If the engine can't be read, or holds data that can't be decoded.
     pub fn open(engine: Arc<dyn Engine>) -> Result<Self, StoreError> {
         let mark = match engine.get(&StoreKey::Meta(META_MARK.into()).encode())? {
             Some(bytes) => Mark::decode(&bytes)?,
@@ -243,19 +244,19 @@ impl Records {
         })
     }
 
-    /// Who hears of changes from now on. Only the first call counts.
+    /// Registers the listener. Later calls are ignored.
     pub fn listen(&self, listener: Arc<dyn Listener>) {
         if self.listener.set(listener).is_ok() {
             self.inner.write().overlay.is_heard = true;
         }
     }
 
-    /// Who is shown what is applied from now on. Only the first call counts.
+    /// Registers the observer. Later calls are ignored.
     pub fn observe(&self, observer: Arc<dyn Observer>) {
         let _ = self.observer.set(observer);
     }
 
-    /// From now on nothing reaches the engine that this log does not hold durably (S5).
+    /// Makes flushes wait until the log holds their entries durably, according to `durable` (S5).
     pub fn follow(&self, durable: Durable) {
         *self.durable.write() = Some(durable);
     }
@@ -265,12 +266,12 @@ impl Records {
         self.inner.read().mark.clone()
     }
 
-    /// The state as of the last applied entry. Hold it briefly: applying waits.
+    /// Read-locks the state as of the last applied entry. Hold the lock briefly, because it blocks the state machine.
     pub fn read(&self) -> impl std::ops::Deref<Target = Overlay> + '_ {
         RwLockReadGuard::map(self.inner.read(), |inner| &inner.overlay)
     }
 
-    /// Applies an entry (none: a blank or membership entry, which only moves the mark).
+    /// Applies an entry. For a blank or membership entry, pass `None`, which only advances the mark.
     pub fn apply(&self, mark: Mark, entry: Option<&Entry>) -> Vec<Applied> {
         let mut inner = self.inner.write();
         let before = inner.overlay.active.bytes;
@@ -302,19 +303,20 @@ impl Records {
         change(&mut self.inner.write().overlay);
     }
 
-    /// From now on flushes are counted here; where that is set already, it stays.
+    /// Sets the metrics that record flushes. Later calls are ignored.
     pub fn measure(&self, measured: Measured) {
         let _ = self.measured.set(measured);
     }
 
-    /// The first time at which something is due, unless that is later than `now`.
+    /// The earliest deadline, if it is due by `now`.
     pub fn due_by(&self, now: Time) -> Option<Time> {
         let inner = self.inner.read();
         let of_cluster = audit::cluster_due(inner.overlay.globals()).filter(|due| *due <= now);
         inner.overlay.due_by(now).into_iter().chain(of_cluster).min()
     }
 
-    /// Since when the tenant's oldest indeterminate record is so. Entries are applied between the stretches that this goes over.
+    /// The time at which the tenant's oldest indeterminate record became so. The lock is released between the scan's
+    /// chunks.
     pub fn oldest_indeterminate(&self, tenant: &Tenant) -> Option<Time> {
         let mut after = None;
         while self.read().counters(tenant, None).indeterminate > 0 {
@@ -327,19 +329,19 @@ impl Records {
         None
     }
 
-    /// Figures of the overlay.
+    /// Statistics of the overlay.
     pub fn figures(&self) -> OverlayFigures {
         let inner = self.inner.read();
         let globals = inner.overlay.globals();
         OverlayFigures { bytes: unflushed(&inner.overlay), position: globals.position, time: globals.time }
     }
 
-    /// Whether the overlay takes more.
+    /// Whether the overlay is below its memory limit.
     pub fn has_room(&self) -> bool {
         unflushed(&self.inner.read().overlay) < limits::OVERLAY_BYTES_MAX
     }
 
-    /// Waits until the overlay takes more.
+    /// Waits until the overlay is below its memory limit.
     pub async fn room(&self) {
         while !self.has_room() {
             let notified = self.room.notified();
@@ -354,17 +356,17 @@ impl Records {
     /// Bytes that the engine takes on the disk.
     ///
     /// # Errors
-    /// When it can't be asked.
+    /// If the size can't be determined.
     pub fn disk_bytes(&self) -> Result<u64, StoreError> {
         let engine = Arc::clone(&self.inner.read().overlay.engine);
         Ok(engine.disk_bytes()?)
     }
 
-    /// Writes what changed since the last flush into the engine, as one batch (S1). What the log does not hold durably yet is
-    /// kept, and written by a later flush (S5).
+    /// Writes the changes since the last flush to the engine as one batch (S1). If the log doesn't hold them durably
+    /// yet, the batch is left for a later flush (S5).
     ///
     /// # Errors
-    /// When the engine can't be written: final.
+    /// If the engine can't be written, which is fatal.
     pub fn flush(&self) -> Result<(), StoreError> {
         let boundary = self.boundary.lock();
         let result = self.flush_at(&boundary);
@@ -373,12 +375,13 @@ impl Records {
     }
 
     fn flush_at(&self, _boundary: &parking_lot::MutexGuard<'_, ()>) -> Result<(), StoreError> {
-        // What has come since a flush was begun is a flush of its own: each is as of one log id (S1).
+        // Changes made after a pending flush began get their own batch, so that each batch is as of one log id (S1).
         while self.flush_once()? {}
         Ok(())
     }
 
-    /// Finishes the flush that was begun, or begins one and finishes it. Answers whether it had been begun, and is finished.
+    /// Completes the pending flush, or does a new one. Returns true if it completed a pending one, so that another is
+    /// needed.
     fn flush_once(&self) -> Result<bool, StoreError> {
         let begun = self.unfinished.lock().take();
         let was_begun = begun.is_some();
@@ -422,10 +425,10 @@ impl Records {
         Ok(())
     }
 
-    /// The state as of a flush boundary, while applies go on (S2).
+    /// Flushes, and returns a consistent view of the engine. Entries can be applied while it is read (S2).
     ///
     /// # Errors
-    /// When the engine can't be read or written, or the disk has no room for what is to be flushed.
+    /// If the engine can't be read or written, or the disk has no space for the flush.
     pub fn snapshot(&self) -> Result<View, StoreError> {
         let boundary = self.boundary.lock();
         self.check_space()?;
@@ -439,17 +442,18 @@ impl Records {
         Ok(View { mark, globals, rows })
     }
 
-    /// Writes the state as of a flush boundary as text, the same for every replica at its position, which is answered.
+    /// Flushes, and writes the state as text, which is identical on every replica at that position. Returns the
+    /// position.
     ///
     /// # Errors
-    /// When the engine can't be read or written, or `out` takes no more.
+    /// If the engine can't be read or written, or writing to `out` fails.
     pub fn dump(&self, out: &mut dyn io::Write) -> Result<Position, DumpError> {
         let View { globals, rows, .. } = self.snapshot()?;
         dump::write(globals.position, rows.into_scan()?, out)?;
         Ok(globals.position)
     }
 
-    /// When another engine takes the place of the present one, its files are moved into the directory `to`, not deleted.
+    /// Keeps the current engine's files when it is replaced: they are moved into the directory `to` instead of deleted.
     pub fn keep_in(&self, to: &Path) {
         self.inner.read().overlay.engine.put_aside(to);
     }
@@ -457,7 +461,7 @@ impl Records {
     /// Replaces the state by a snapshot's rows, loaded into `engine`, which is empty.
     ///
     /// # Errors
-    /// When rows can't be read or the engine can't be written; the state is then as it was.
+    /// If the rows can't be read or the engine can't be written. The state is then unchanged.
     pub fn install(
         &self,
         engine: Arc<dyn Engine>,
@@ -487,8 +491,8 @@ impl Records {
         self.wake_task.notify_one();
     }
 
-    /// Flushes by size and by age until [`Records::end_flusher`]: the body of the flusher's thread. An error of the engine
-    /// ends the process.
+    /// The body of the flusher's thread. Flushes by size and by age until [`Records::end_flusher`]. An engine error
+    /// exits the process.
     pub fn run_flusher(&self) {
         loop {
             let pause = self.inner.read().overlay.engine.flush_at().age;
@@ -503,11 +507,11 @@ impl Records {
         }
     }
 
-    /// [`Records::run_flusher`] without a thread.
+    /// The asynchronous form of [`Records::run_flusher`].
     pub async fn run_flusher_as_task(&self) {
         loop {
             let pause = self.inner.read().overlay.engine.flush_at().age;
-            // Too long without a word is as good as one.
+            // A timeout triggers a flush just as a notification does.
             let _ = tokio::time::timeout(pause, self.wake_task.notified()).await;
             if self.flush_as_wanted() {
                 return;
@@ -515,13 +519,14 @@ impl Records {
         }
     }
 
-    /// One round of the flusher; true where it was the last one.
+    /// One iteration of the flusher. Returns true if it was the last.
     fn flush_as_wanted(&self) -> bool {
         let mut wanted = self.wanted.lock();
         wanted.is_wanted = false;
         let is_over = wanted.is_over;
         drop(wanted);
-        // Entries that change nothing move the mark alone: the last flush takes it along, and the next start reads less.
+        // Entries that change nothing still advance the mark. The last flush writes it, so that the next start replays
+        // less.
         let is_moved = is_over && !self.inner.read().mark.membership.is_empty();
         if (is_moved || !self.is_flushed())
             && let Err(error) = self.flush_or_defer()
@@ -538,12 +543,13 @@ impl Records {
         is_over
     }
 
-    /// A flusher is about to run, perhaps after an earlier one has ended.
+    /// Resets the stop request before a flusher is started, since an earlier one may have ended.
     pub fn begin_flusher(&self) {
         self.wanted.lock().is_over = false;
     }
 
-    /// The node is gone, and its directory may go next: a flush that fails from now on ends the flusher, not the process.
+    /// Call this when the node is gone and its directory may be deleted. A failed flush then ends only the flusher, not
+    /// the process.
     pub fn abandon(&self) {
         self.wanted.lock().is_abandoned = true;
     }
@@ -568,8 +574,8 @@ pub fn loaded(
     Records::open(engine)
 }
 
-/// Loads a snapshot's rows into an empty engine; the mark and the small state come last, as one batch, so that an engine
-/// that was loaded half is known by their absence.
+/// Loads a snapshot's rows into an empty engine. The mark and the globals are written last, as one batch, so that their
+/// absence reveals an interrupted load.
 fn load(
     engine: &dyn Engine,
     rows: &mut (dyn Iterator<Item = Result<Row, EngineError>> + Send),
@@ -586,7 +592,7 @@ fn load(
             }
         }
     });
-    // The rows behind the meta values in key order are few: tokens. They pass through like all others.
+    // Only those two keys are held back. The few rows that sort after them, such as tokens, are loaded like any other.
     engine.load_sorted(&mut others, Batch::new())?;
     let mut batch = Batch::with_capacity(finish.len());
     for (key, value) in finish {

@@ -1,4 +1,4 @@
-//! Estimates how far a scan of the whole store is.
+//! Progress estimation for a scan of the whole store.
 
 use semel_records::{
     codec::keys::{DEADLINES, HEADS},

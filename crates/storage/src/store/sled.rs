@@ -1,8 +1,10 @@
-//! The second engine: sled 0.34, pinned. It has no views of its own, so a view here remembers what is overwritten before
-//! its scan has come by: the *pre-images*.
+//! The alternative engine, on sled 0.34 (pinned).
 //!
-//! sled's `flush` does not call fsync and its files never shrink. Neither matters to an index that is rebuilt from a
-//! snapshot file when it is damaged or has grown too far above what it holds.
+//! sled has no snapshots, so read views are built here. Before a batch overwrites a key that a view's scan hasn't
+//! reached, the old value is saved for that view as a *pre-image*.
+//!
+//! sled's `flush` does not call fsync, and its files never shrink. Neither matters for an index that is rebuilt from a
+//! snapshot file when it is damaged or has grown much larger than its contents.
 
 use std::{
     collections::BTreeMap,
@@ -36,26 +38,27 @@ pub struct SledEngine {
     files: Arc<Files>,
 }
 
-/// What the engine and its views share. The fields are dropped in this order: the directory goes when nothing uses it.
+/// State shared by the engine and its views. `place` is dropped last, because that may delete the directory.
 struct Files {
     tree: sled::Tree,
     database: sled::Db,
-    /// Held over a whole write, pre-images included, and while a view is opened: so a view begins between two batches (E3).
+    /// The open views. The lock is held for a whole write and while a view is opened, so a view begins between two
+    /// batches (E3).
     views: Mutex<Vec<Weak<View>>>,
     stopped: AtomicBool,
     place: Place,
 }
 
 impl SledEngine {
-    /// Opens the engine at `path`, which is created where it is missing.
+    /// Opens or creates the engine at `path`.
     ///
     /// # Errors
     /// [`EngineError::Locked`], or [`EngineError::Damaged`] for everything else that keeps it from opening.
     ///
     /// # Panics
-    /// On some damage: callers go through [`super::directory::open`], which reports that as damage too.
+    /// On some kinds of damage. Callers go through [`super::directory::open`], which reports the panic as damage.
     pub fn open(path: &Path) -> Result<Self, EngineError> {
-        // No flush by time: sled writes a buffer out when it is full, and what it had not is in the log.
+        // No periodic flush: sled writes a buffer when it is full, and the log has whatever a crash loses.
         let config = sled::Config::new().path(path).cache_capacity(SLED_CACHE_BYTES).flush_every_ms(None);
         let database = open_unlocked(&config)?;
         let tree = sled::Tree::clone(&database);
@@ -70,8 +73,8 @@ impl SledEngine {
     }
 }
 
-/// sled's background threads keep its lock for a moment after the last handle is gone, so an engine that is opened again in
-/// the same process has to ask more than once. A lock that stays is another process's.
+/// Opens sled, retrying while it is locked. Its background threads hold the lock briefly after the last handle is
+/// dropped, which matters when the same process reopens it. A lock that persists belongs to another process.
 fn open_unlocked(config: &sled::Config) -> Result<sled::Db, EngineError> {
     let mut tries = SLED_LOCK_TRIES;
     loop {
@@ -105,15 +108,15 @@ impl Files {
 impl Drop for Files {
     fn drop(&mut self) {
         if self.stopped.load(Ordering::Acquire) {
-            // After a failed write sled's own end can wait for good, for bytes that never become stable. So it has none: its
-            // memory, threads and open files stay until the process ends.
+            // After a failed write, dropping sled can block forever, waiting for data that never becomes durable. So
+            // leak it: its memory, threads and open files stay until the process exits.
             std::mem::forget((self.tree.clone(), self.database.clone()));
         }
     }
 }
 
-/// Frees the pages that a batch has replaced. sled does so by the way, a few pages every so many calls, and a batch is one
-/// call however large: with batches of 16,384 changes the process grew by 6 KB a change and never shrank again.
+/// Frees the pages that a batch has replaced. sled frees only a few pages every so many calls, and a batch counts as
+/// one call however large it is. Without this, batches of 16,384 changes leak about 6 KB per change.
 fn collect_garbage(changes: usize) {
     for _ in 0..SLED_COLLECTIONS_MIN + changes / SLED_CHANGES_PER_COLLECTION {
         sled::pin().flush();
@@ -187,7 +190,7 @@ impl Engine for SledEngine {
     }
 
     fn room_for(&self, bytes: u64) -> u64 {
-        // After a failed write sled reads nothing that is not in its cache, and then the node has to end.
+        // Leave a margin: after a failed write, sled can read only from its cache, and the node has to exit.
         bytes.saturating_mul(SLED_ROOM_FACTOR).saturating_add(SLED_ROOM_BYTES)
     }
 
@@ -208,10 +211,12 @@ impl Engine for SledEngine {
     }
 }
 
-/// One view: how far its scan has come, and what was overwritten beyond that point.
+/// A read view: the position of its scan, and the pre-images of keys beyond it.
 ///
-/// V1. Every key at or above `next` that a batch has changed since the view began has its pre-image in `kept`, put there
-/// before the batch was applied. V2. No key below `next` is in `kept`. V3. `kept_bytes` is the sum of what `kept` holds.
+/// - V1. Every key at or above `next` that a batch has changed since the view began has its pre-image in `kept`, saved
+///   before the batch was applied.
+/// - V2. No key below `next` is in `kept`.
+/// - V3. `kept_bytes` is the total size of `kept`.
 #[derive(Default)]
 struct View {
     state: Mutex<ViewState>,
@@ -259,9 +264,9 @@ impl View {
         Ok(())
     }
 
-    /// The next rows of the view; none when it is at its end.
+    /// The next rows of the view. The result is empty only at the end.
     fn page(&self, files: &Files) -> Result<Vec<Row>, EngineError> {
-        // A page of keys that were all absent when the view began is empty and yet not the last one.
+        // A page is empty if all its keys were inserted after the view began. More may follow, so loop.
         loop {
             let mut state = self.state.lock();
             let Some(next) = state.next.clone() else { return Ok(Vec::new()) };
@@ -291,14 +296,14 @@ impl View {
         }
     }
 
-    /// Ends the view: nothing is kept for it any more, and no writer waits for it.
+    /// Ends the view: frees its pre-images, and wakes any writer that waits for it.
     fn close(&self) {
         *self.state.lock() = ViewState { next: None, ..ViewState::default() };
         self.moved.notify_all();
     }
 }
 
-/// Rows as found in the tree, with the pre-images in place of what is newer.
+/// The rows found in the tree, with pre-images replacing the newer values.
 fn overlay(found: Vec<Row>, kept: BTreeMap<Bytes, Option<Bytes>>) -> Vec<Row> {
     if kept.is_empty() {
         return found;
@@ -315,7 +320,7 @@ struct SledSnapshot {
 
 impl EngineSnapshot for SledSnapshot {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        // Under the lock of the view: a batch that changes the key now has to keep its pre-image first.
+        // Hold the view's lock, so that a concurrent batch can't change the key between the two lookups.
         let state = self.view.state.lock();
         match state.kept.get(key) {
             Some(value) => Ok(value.clone()),
@@ -353,7 +358,7 @@ fn row(item: sled::Result<(sled::IVec, sled::IVec)>) -> Result<Row, EngineError>
 
 fn not_opened(error: sled::Error) -> EngineError {
     let reason = error.to_string();
-    // sled has no error of its own for this; the version is pinned, and a test holds the words.
+    // sled has no error variant for this, so match the message. The version is pinned, and a test checks the wording.
     if reason.contains("could not acquire lock") {
         return EngineError::Locked { engine: NAME };
     }

@@ -1,4 +1,4 @@
-//! One suite for every engine: what `engine` promises is tested once and must hold for each of them.
+//! The conformance suite for storage engines: each guarantee of `engine` is tested on every implementation.
 
 mod conformance;
 mod crash;
@@ -13,7 +13,7 @@ use super::{
     engine::{Batch, Engine, KeyRange, Row, Scan},
 };
 
-/// Makes one test per engine out of functions that take the kind.
+/// Generates one test per engine from functions that take an [`EngineKind`].
 macro_rules! on_every_engine {
     ($($name:ident),* $(,)?) => {
         mod on_fjall { $(#[test] fn $name() { super::$name($crate::store::directory::EngineKind::Fjall) })* }

@@ -1,8 +1,8 @@
-//! An engine under watch: its first error or panic condemns its files.
+//! An engine wrapper that marks the engine as damaged on its first error or panic.
 //!
-//! An error is final (E4) and the node stops. But files whose damage shows only when a block of them is read would open
-//! again without complaint, and the node would stop at the same read after every start. So the error leaves a mark in the
-//! engine's directory, and the next start deletes what is marked and builds it again.
+//! An error is fatal (E4), and the node stops. But if the damage shows only when a certain block is read, the files
+//! would open normally, and the node would stop at the same read after every restart. So the error leaves a marker
+//! file, `condemned`, in the engine's directory. The next start deletes a marked engine and rebuilds it.
 
 use std::{
     any::Any,
@@ -18,14 +18,14 @@ use super::engine::{Batch, Engine, EngineError, EngineSnapshot, FlushAt, KeyRang
 
 const MARK: &str = "condemned";
 
-/// Whether an error has condemned the engine at `path`.
+/// Whether the engine at `path` is marked as damaged.
 pub(super) fn is_condemned(path: &Path) -> bool {
     path.join(MARK).exists()
 }
 
-/// Runs `call`, and turns a panic of the engine into the damage that it is.
+/// Runs `call`, and turns a panic into [`EngineError::Damaged`].
 pub(super) fn caught<T>(engine: &'static str, call: impl FnOnce() -> Result<T, EngineError>) -> Result<T, EngineError> {
-    // Whatever state the panic has left behind is given up: the files are deleted, and the node ends.
+    // Unwind safety doesn't matter here, because the node exits and the files are deleted.
     catch_unwind(AssertUnwindSafe(call))
         .unwrap_or_else(|panic| Err(EngineError::Damaged { engine, reason: panic_message(panic.as_ref()) }))
 }
@@ -35,7 +35,7 @@ fn panic_message(panic: &(dyn Any + Send)) -> String {
     format!("panicked: {}", text.unwrap_or("without a message"))
 }
 
-/// Where the mark goes, and whose it is.
+/// The name and directory of the engine to mark.
 struct Watch {
     name: &'static str,
     path: PathBuf,
@@ -44,7 +44,7 @@ struct Watch {
 impl Watch {
     fn judge<T>(&self, call: impl FnOnce() -> Result<T, EngineError>) -> Result<T, EngineError> {
         caught(self.name, call).inspect_err(|error| match error {
-            // What the caller did, not the engine.
+            // These are the caller's errors, not the engine's.
             EngineError::NotEmpty | EngineError::OutOfOrder | EngineError::Source(_) => {}
             _ => self.condemn(error),
         })
@@ -52,14 +52,14 @@ impl Watch {
 
     fn condemn(&self, error: &EngineError) {
         tracing::error!(path = %self.path.display(), %error, "the store failed and will be rebuilt");
-        // Best effort: on a disk that takes no more, the next start meets the error again and tries again.
+        // Best effort: if the marker can't be written, the next start hits the same error and tries again.
         if let Err(error) = fs::write(self.path.join(MARK), error.to_string()) {
             tracing::error!(path = %self.path.display(), %error, "could not mark the store as damaged");
         }
     }
 }
 
-/// An engine with files, under watch.
+/// An on-disk engine whose errors mark it as damaged.
 pub(super) struct Watched<E> {
     engine: E,
     watch: Arc<Watch>,
@@ -100,7 +100,7 @@ impl<E: Engine> Engine for Watched<E> {
     }
 
     fn disk_bytes(&self) -> Result<u64, EngineError> {
-        // What it takes says nothing of what it holds: no reason to give it up.
+        // Failing to measure the files doesn't mean that they are damaged, so don't mark them.
         caught(self.watch.name, || self.engine.disk_bytes())
     }
 
@@ -147,7 +147,7 @@ impl EngineSnapshot for WatchedView {
 }
 
 struct WatchedScan<'a, Value> {
-    /// Gone after an error: it is the last item, and nobody asks what a panic has left any further.
+    /// Dropped after an error, which is the last item. So a scan that has panicked is never called again.
     scan: Option<Scan<'a, Value>>,
     watch: Arc<Watch>,
 }
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_and_panics_condemn_and_misuse_does_not() {
+    fn errors_and_panics_mark_the_engine_as_damaged_and_misuse_does_not() {
         type Call = fn(&Watched<Failing>) -> Result<(), EngineError>;
         let condemning: [Call; 5] = [
             |engine| engine.get(b"panic").map(|_| ()),

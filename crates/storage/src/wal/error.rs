@@ -1,47 +1,47 @@
-//! What can go wrong with a log.
+//! Errors of the write-ahead log.
 
 use std::{fmt, path::PathBuf, sync::Arc};
 
 use super::{frame::NoFrame, segment::Identity};
 use crate::disk::DiskError;
 
-/// Why a call on the log failed. Cheap to clone: a log that has failed once answers the same for good.
+/// Why a call on the log failed. It is cheap to clone, because a failed log returns the same error to every caller.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum WalError {
-    /// The disk failed. Where it was a write or a sync, the log is poisoned: nothing is tried again, the process ends.
+    /// A disk error. A failed write or sync poisons the log: nothing is retried, and the process exits.
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// Bytes that were acknowledged are damaged or gone. The log must not be served.
     #[error("the log is damaged: {}", Lines(.0))]
     Damaged(Arc<Vec<Damage>>),
-    /// The log is another node's, another cluster's or another disk's.
+    /// The log belongs to another node, cluster or disk.
     #[error("the log in {} belongs to another node or cluster: found {found:?}, expected {expected:?}", dir.display())]
     Identity {
-        /// Where it lies.
+        /// The log's directory.
         dir: PathBuf,
-        /// Whose it should be.
+        /// The identity that the caller passed.
         expected: Box<Identity>,
-        /// Whose it is.
+        /// The identity in the segment's header.
         found: Box<Identity>,
     },
-    /// There is no log here: none was created.
+    /// No log has been created in this directory.
     #[error("no log in {}", .0.display())]
     NotCreated(PathBuf),
     /// There is a log here already.
     #[error("there is a log in {} already", .0.display())]
     AlreadyCreated(PathBuf),
-    /// Too much waits for the disk. Nothing was appended.
+    /// The write queue is full. Nothing was appended.
     #[error("the log's write queue is full")]
     Full,
     /// An entry that doesn't follow the last one. Nothing was appended.
     #[error("entry {found} can't be appended: the next is {expected}")]
     Gap {
-        /// The index that comes next.
+        /// The log's next index.
         expected: u64,
-        /// The index that came.
+        /// The index of the rejected entry.
         found: u64,
     },
-    /// A payload beyond its limit. Nothing was appended.
+    /// A payload exceeds its size limit. Nothing was appended.
     #[error("a payload of {bytes} bytes is larger than {bytes_max}")]
     TooLarge {
         /// Its length.
@@ -49,22 +49,22 @@ pub enum WalError {
         /// The limit.
         bytes_max: usize,
     },
-    /// The entry isn't in the log: purged, void or not yet written.
+    /// The entry isn't in the log: it was purged, truncated or not yet written.
     #[error("entry {index} is not in the log, which holds {first}..{next}")]
     NotThere {
         /// The entry asked for.
         index: u64,
-        /// The first entry there is.
+        /// The index of the log's first entry.
         first: u64,
         /// One above the last entry.
         next: u64,
     },
-    /// The options don't fit the limits.
+    /// The segment size is below the minimum.
     #[error("segments of {bytes} bytes are smaller than {bytes_min}")]
     SegmentBytes {
         /// The size asked for.
         bytes: u64,
-        /// The least.
+        /// The minimum size.
         bytes_min: u64,
     },
     /// The log was closed, or its writer is gone.
@@ -72,18 +72,18 @@ pub enum WalError {
     Closed,
 }
 
-/// A place where the log isn't what was written.
+/// The location and kind of corruption in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Damage {
     /// The file.
     pub file: PathBuf,
-    /// The offset in it, bytes.
+    /// The byte offset in the file.
     pub offset: u64,
     /// What is wrong there.
     pub what: Flaw,
 }
 
-/// What is wrong with a place.
+/// A kind of corruption.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Flaw {
     /// The header doesn't match its checksum.
@@ -92,7 +92,7 @@ pub enum Flaw {
     Version(u32),
     /// A sealed segment's footer is missing or doesn't match its checksum or its frames.
     Footer,
-    /// No frame where one must be.
+    /// There is no valid frame at an offset that had been synced.
     Frame(NoFrame),
     /// A frame whose content contradicts what precedes it.
     Order,
@@ -150,7 +150,7 @@ impl From<Damage> for WalError {
 }
 
 impl WalError {
-    /// Whether what looks like damage was written by a newer version: nothing is wrong with it.
+    /// Whether the log is not corrupt, but in the format of a newer version.
     pub fn is_of_newer_version(&self) -> bool {
         let is_newer = |damage: &Damage| matches!(damage.what, Flaw::Version(_) | Flaw::Frame(NoFrame::Kind(_)));
         matches!(self, Self::Damaged(damages) if damages.iter().any(is_newer))

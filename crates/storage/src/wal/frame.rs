@@ -1,4 +1,4 @@
-//! One frame: what it is in memory, and its bytes. Pure. Drawn in FORMAT.md.
+//! Encoding and decoding of frames, the log's checksummed records. No I/O. FORMAT.md has the layout.
 
 use bytes::Bytes;
 use semel_core::{
@@ -7,18 +7,18 @@ use semel_core::{
     planted,
 };
 
-/// Bytes of a frame before its payload.
+/// The size of a frame's header.
 pub(super) const HEAD_BYTES: usize = 40;
-/// Frames begin at multiples of it.
+/// Frames start at multiples of this offset.
 pub(super) const ALIGN: u64 = 8;
-/// Where the salt lies in a frame: what the search behind a hole looks for first.
+/// The offset of the salt in a frame. Recovery searches for the salt to find frames after an invalid one.
 pub(super) const SALT_AT: usize = 36;
 /// Bytes of a peer mark's payload before its vote.
 const MARK_HEAD_BYTES: usize = 32;
 const MARK_HAS_LOG: u8 = 1;
 const MARK_FORGOTTEN: u8 = 2;
 
-/// What a frame says.
+/// The type of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
@@ -28,11 +28,11 @@ pub enum Kind {
     Vote = 2,
     /// Entries up to `index` are no longer needed: index, term, payload.
     Purge = 3,
-    /// Entries from `index` on are void.
+    /// Entries from `index` on are discarded.
     Truncate = 4,
-    /// Nothing but its `durable_upto`.
+    /// Carries only `durable_upto`, to prove that the previous batch was synced.
     Seal = 5,
-    /// What a peer has acknowledged: index and term of its log, and a [`PeerMark`]'s rest as payload.
+    /// A [`PeerMark`]: the index and term of the peer's log, with the other fields in the payload.
     PeerMark = 6,
 }
 
@@ -55,22 +55,22 @@ pub(super) struct Frame<'a> {
     pub(super) payload: &'a [u8],
 }
 
-/// Why bytes are no frame of this life of the segment.
+/// Why some bytes are not a valid frame of this segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NoFrame {
     /// Fewer bytes than a frame needs.
     Short,
-    /// The salt is of another life of the file, or nothing was written.
+    /// The salt differs: the frame is left over from before recycling, or nothing was written here.
     Salt,
-    /// Longer than any payload.
+    /// The length exceeds the largest possible payload.
     Length,
     /// The checksum differs.
     Crc,
-    /// A sound frame of a kind this version doesn't know. Never skipped: a newer version wrote it.
+    /// A valid frame of an unknown kind. A newer version wrote it, so it must never be skipped.
     Kind(u8),
 }
 
-/// The bytes a frame of so large a payload takes.
+/// The encoded size of a frame with a payload of this length, including padding.
 pub(super) fn frame_bytes(payload: usize) -> u64 {
     ((HEAD_BYTES + payload) as u64).next_multiple_of(ALIGN)
 }
@@ -103,8 +103,8 @@ pub(super) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
 }
 
-/// The whole length of the frame that begins here, judged by its head alone: nothing is read or allocated by a length
-/// that no frame can have.
+/// The total size of a frame according to its header. An impossible length is rejected here, so that a corrupt header
+/// can't cause a huge read or allocation.
 pub(super) fn announced_bytes(head: &[u8], salt: u32) -> Result<u64, NoFrame> {
     if head.len() < HEAD_BYTES {
         return Err(NoFrame::Short);
@@ -119,7 +119,7 @@ pub(super) fn announced_bytes(head: &[u8], salt: u32) -> Result<u64, NoFrame> {
     Ok(frame_bytes(payload))
 }
 
-/// Reads the frame at the start of `bytes`, which may go on behind it.
+/// Decodes the frame at the start of `bytes`, and ignores any bytes after it.
 pub(super) fn decode(bytes: &[u8], salt: u32) -> Result<Frame<'_>, NoFrame> {
     let whole = announced_bytes(bytes, salt)?;
     let bytes = bytes.get(..whole as usize).ok_or(NoFrame::Short)?;
@@ -135,22 +135,22 @@ pub(super) fn decode(bytes: &[u8], salt: u32) -> Result<Frame<'_>, NoFrame> {
     })
 }
 
-/// The highest vote and log position that a peer is known to have acknowledged: what a node that comes back with an
-/// older disk is told by those who remember more.
+/// The highest vote and log position that a peer is known to have acknowledged. If the peer restarts from an older
+/// disk, these marks tell it what it has forgotten.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerMark {
     /// The peer.
     pub node_id: NodeId,
-    /// The disk it acknowledged with.
+    /// The id of the peer's disk when it acknowledged them.
     pub disk_id: DiskId,
     /// The vote, opaque.
     pub vote: Bytes,
-    /// Index and term of the last log entry it acknowledged, `None` where it has acknowledged none.
+    /// The index and term of the last entry that it acknowledged, if any.
     pub log: Option<(u64, u64)>,
 }
 
 impl PeerMark {
-    /// The payload of the mark's frame; `forgotten` marks that the peer is gone.
+    /// The payload of the mark's frame. With `forgotten`, the frame deletes the peer's mark.
     pub(super) fn payload(&self, forgotten: bool) -> Vec<u8> {
         let mut out = Vec::with_capacity(MARK_HEAD_BYTES + self.vote.len());
         out.extend_from_slice(&self.node_id.to_le_bytes());
@@ -166,8 +166,7 @@ impl PeerMark {
         self.log.unwrap_or_default()
     }
 
-    /// Reads a mark from its frame; the flag says that the peer is forgotten. `None` where the payload is too short or
-    /// has flags of a newer version.
+    /// Decodes a mark and its `forgotten` flag. Returns `None` if the payload is too short or has unknown flags.
     pub(super) fn read(frame: &Frame<'_>) -> Option<(Self, bool)> {
         let (head, vote) = frame.payload.split_at_checked(MARK_HEAD_BYTES)?;
         let flags = head[24];

@@ -1,4 +1,4 @@
-//! The log as its callers hold it.
+//! The public handle of the write-ahead log: creating, opening, appending and reading.
 
 use std::{
     ops::Range,
@@ -26,7 +26,7 @@ use super::{
 };
 use crate::disk::{Call, Disk, DiskError, Mode};
 
-/// The log. Clones are the same log; when the last one is gone, the writer finishes what waits and ends.
+/// A handle to the log. When the last clone is dropped, the writer finishes the queued calls and stops.
 #[derive(Clone)]
 pub struct Wal {
     owner: Arc<Owner>,
@@ -44,25 +44,25 @@ impl Drop for Owner {
     }
 }
 
-/// Makes segments ready ahead of use, by thread or by task.
+/// Preallocates segments in the background, as a thread or a task.
 pub struct Preparer {
     shared: Arc<Shared>,
 }
 
-/// A log without threads: whoever holds the parts drives them.
+/// A log whose background threads haven't been started. The caller drives the writer and the preparer.
 pub struct Parts {
     /// The handle.
     pub wal: Wal,
-    /// To be stepped whenever something arrives.
+    /// Call [`Writer::step`] whenever a call has been queued.
     pub writer: Writer,
-    /// To be stepped now and then; the writer makes what it needs where this has not.
+    /// Call [`Preparer::step`] periodically. If no segment is ready, the writer allocates one itself.
     pub preparer: Preparer,
 }
 
 impl Preparer {
-    /// Makes the next segment ready, if it isn't, and removes what is more than enough.
+    /// Preallocates the next segment if necessary, and deletes surplus retired segments.
     pub fn step(&self) {
-        // Nothing is written any more once the log is poisoned, not even ahead of use.
+        // A poisoned log writes nothing, not even a spare segment.
         if self.shared.failed().is_some() {
             return;
         }
@@ -77,7 +77,7 @@ impl Preparer {
         }
     }
 
-    /// Waits for something to do without a thread.
+    /// Waits asynchronously until there is work to do.
     pub async fn due(&self) {
         let pool = &self.shared.pool;
         let due = pool.wake_task.notified();
@@ -105,10 +105,10 @@ impl Preparer {
 }
 
 impl Wal {
-    /// Begins a log in `dir`, which is created where it's missing. Durable on return.
+    /// Creates a log in `dir`, and the directory if it is missing. The log is durable when this returns.
     ///
     /// # Errors
-    /// [`WalError::AlreadyCreated`] where there is one; whatever the disk says.
+    /// [`WalError::AlreadyCreated`] if a log exists, or a disk error.
     pub fn create(disk: Arc<dyn Disk>, dir: &Path, identity: Identity, options: &Options) -> Result<Self, WalError> {
         Self::create_parts(disk, dir, identity, options)?.start()
     }
@@ -138,7 +138,7 @@ impl Wal {
         let shared = Arc::new(Shared::new(map, pool, Default::default()));
         let mut writer = Writer::new(shared.clone(), identity, segment, end, repeated, true);
         writer.measure(options.measured.clone());
-        // Sealed at once: from now on a header that is lost counts as damage, not as a log that was never created.
+        // Write a seal frame at once, so that a lost header counts as damage and not as a log that was never created.
         writer.seal();
         if let Some(error) = shared.failed() {
             return Err(error);
@@ -146,12 +146,12 @@ impl Wal {
         Ok(Parts::new(shared, dir, writer))
     }
 
-    /// Opens the log in `dir`, and says what it holds. Reads the headers, the footers and the newest segment; makes
-    /// durable what it found, and cuts a torn tail.
+    /// Opens and recovers the log in `dir`. Reads the headers, the footers and the newest segment, makes what it found
+    /// durable, and removes a torn tail.
     ///
     /// # Errors
-    /// [`WalError::NotCreated`] where there is none, [`WalError::Identity`] where it's another's,
-    /// [`WalError::Damaged`] where it must not be served; whatever the disk says.
+    /// [`WalError::NotCreated`] if there is no log, [`WalError::Identity`] if it belongs to another node,
+    /// [`WalError::Damaged`] if it is corrupt, or a disk error.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -176,7 +176,7 @@ impl Wal {
         if survey.used.is_empty() {
             return Err(WalError::NotCreated(dir.to_owned()));
         }
-        // Names that a crash has left in the cache alone.
+        // A crashed process may have left directory entries that are only in the page cache.
         disk.sync_dir(dir)?;
         let (mut replay, mut newest) = recovery::replay(&*disk, dir, survey.used, RecoveryMode::Repair)?;
         if newest.sealed {
@@ -201,22 +201,23 @@ impl Wal {
         Ok((Parts::new(shared, dir, writer), recovered))
     }
 
-    /// Whose log lies in `dir`, as its newest segment tells; `None` where there is none.
+    /// The identity in the newest segment in `dir`, or `None` if there is no log.
     ///
     /// # Errors
-    /// Whatever the disk says.
+    /// A disk error.
     pub fn identity(disk: &dyn Disk, dir: &Path) -> Result<Option<Identity>, WalError> {
         recovery::identity(disk, dir)
     }
 
-    /// Appends entries, which follow the last one and each other. Never waits: `done` is told once they're durable, on
-    /// the writer's thread, or why they never will be; a call that's refused tells it before it returns. `done` must
-    /// not block.
+    /// Queues entries for appending, and returns without waiting. Their indexes must continue the log without gaps.
+    ///
+    /// The writer's thread calls `done` once they are durable or have failed, so `done` must not block. If the call is
+    /// rejected, `done` is called before this returns.
     pub fn append(&self, entries: Vec<WalEntry>, done: impl FnOnce(Result<(), WalError>) + Send + 'static) {
         self.owner.shared.submit(Work::Append(entries), Box::new(done));
     }
 
-    /// Waits until the log takes another call. For callers that must not be refused.
+    /// Waits until the write queue has space. This is backpressure for callers that can't handle [`WalError::Full`].
     ///
     /// # Errors
     /// The error that poisoned the log, or [`WalError::Closed`].
@@ -224,8 +225,8 @@ impl Wal {
         self.owner.shared.room().await
     }
 
-    /// Where the disk has no room for the next segment: bytes of entries that still fit, with something left for votes and
-    /// memberships. `None` while there is room. What is appended beyond waits until there is.
+    /// If the disk has no space for the next segment, the bytes of entries that still fit in the current one, less a
+    /// reserve for votes and membership changes. Otherwise `None`. An append that doesn't fit waits for free space.
     pub fn last_room(&self) -> Option<u64> {
         self.owner.shared.last_room()
     }
@@ -233,60 +234,60 @@ impl Wal {
     /// Saves the vote, and returns once it's durable.
     ///
     /// # Errors
-    /// Why it isn't.
+    /// The error that kept the vote from becoming durable.
     pub async fn save_vote(&self, vote: Bytes) -> Result<(), WalError> {
         let (done, told) = oneshot::channel();
         self.save_vote_then(vote, |saved| {
-            // Whoever has stopped waiting needs no answer.
+            // The caller may have stopped waiting.
             let _ = done.send(saved);
         });
         told.await.unwrap_or(Err(WalError::Closed))
     }
 
-    /// Saves the vote, and tells `done`, like [`Wal::append`].
+    /// Saves the vote, and calls `done` as [`Wal::append`] does.
     pub fn save_vote_then(&self, vote: Bytes, done: impl FnOnce(Result<(), WalError>) + Send + 'static) {
         self.owner.shared.submit(Work::Vote(vote), Box::new(done));
     }
 
-    /// Makes every entry behind `last_kept` void; all of them for `None`. What was purged stays so. Told like
-    /// [`Wal::append`].
+    /// Discards every entry after `last_kept`, or all entries for `None`. The purge point doesn't move. Calls `done` as
+    /// [`Wal::append`] does.
     pub fn truncate_after(&self, last_kept: Option<u64>, done: impl FnOnce(Result<(), WalError>) + Send + 'static) {
         let from = last_kept.map_or(0, |index| index + 1);
         self.owner.shared.submit(Work::Truncate(from), Box::new(done));
     }
 
-    /// Says that entries up to `purged` are no longer needed; a log that ends before goes on behind it. Segments that
-    /// hold nothing else are used again. Told like [`Wal::append`]; nobody needs to wait.
+    /// Drops the entries up to `purged`, and recycles segments that hold nothing else. If that is past the end of the
+    /// log, the log continues after it. Calls `done` as [`Wal::append`] does, but the caller need not wait for that.
     pub fn purge(&self, purged: Purged, done: impl FnOnce(Result<(), WalError>) + Send + 'static) {
         self.owner.shared.submit(Work::Purge(purged), Box::new(done));
     }
 
-    /// Notes what a peer has acknowledged, in place of what was noted of that node before. Told like [`Wal::append`].
+    /// Records what a peer has acknowledged, replacing its previous mark. Calls `done` as [`Wal::append`] does.
     pub fn note_peer(&self, mark: PeerMark, done: impl FnOnce(Result<(), WalError>) + Send + 'static) {
         self.owner.shared.submit(Work::Mark(mark), Box::new(done));
     }
 
-    /// Forgets what was noted of a peer: it has been removed.
+    /// Deletes the mark of a peer that has been removed from the cluster.
     pub fn forget_peer(&self, node_id: NodeId, done: impl FnOnce(Result<(), WalError>) + Send + 'static) {
         self.owner.shared.submit(Work::Forget(node_id), Box::new(done));
     }
 
-    /// Goes on in the next segment, so that everything before lies in segments that a purge frees; where the disk has no room
-    /// for one, nothing happens. Told like [`Wal::append`].
+    /// Starts a new segment, so that a purge can free everything written so far. Does nothing if the disk has no space
+    /// for one. Calls `done` as [`Wal::append`] does.
     pub fn roll(&self, done: impl FnOnce(Result<(), WalError>) + Send + 'static) {
         self.owner.shared.submit(Work::Roll, Box::new(done));
     }
 
-    /// The index with which the newest segment begins: no entry from there on lies in an older one.
+    /// The first index of the newest segment.
     pub fn newest_first(&self) -> u64 {
         self.owner.shared.map.read().newest_first()
     }
 
-    /// Overwrites with zeros and removes what is kept of segments that are no longer needed, and from now on does so with each
-    /// that comes to be. Blocks on the disk.
+    /// Overwrites retired segments with zeros and deletes them. Segments that are retired later are erased too, until
+    /// [`Wal::reuse_freed`] is called. Blocks on the disk.
     ///
     /// # Errors
-    /// Whatever the disk says: the log stops then.
+    /// A disk error, which stops the log.
     pub fn erase_freed(&self) -> Result<(), WalError> {
         self.owner.shared.pool.erase().map_err(|error| {
             self.owner.shared.fail(error.into());
@@ -311,33 +312,33 @@ impl Wal {
         self.owner.shared.map.read().bytes_from(index)
     }
 
-    /// From now on segments that are no longer needed are used again as they are.
+    /// Ends [`Wal::erase_freed`]: retired segments are recycled again.
     pub fn reuse_freed(&self) {
         self.owner.shared.pool.reuse();
     }
 
-    /// The durable entries of `range`, from its start up to its end, the end of the log, or `bytes_max` of payload,
-    /// whichever comes first, but at least one. Blocks on the disk.
+    /// Reads the durable entries of `range`. Stops early at the end of the log or at `bytes_max` of payload, but
+    /// returns at least one entry. Blocks on the disk.
     ///
     /// # Errors
-    /// [`WalError::NotThere`] where the log doesn't have the first one, [`WalError::Damaged`] where an entry isn't what
-    /// was written; whatever the disk says.
+    /// [`WalError::NotThere`] if the log lacks the first entry, [`WalError::Damaged`] if an entry is corrupt, or a disk
+    /// error.
     pub fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<WalEntry>, WalError> {
         super::read::read(&self.owner.shared.map, range, bytes_max)
     }
 
-    /// The durable entries there are.
+    /// The indexes of the durable entries.
     pub fn bounds(&self) -> Range<u64> {
         let bounds = self.owner.shared.map.read().bounds;
         bounds.first..bounds.next
     }
 
-    /// Segments in use.
+    /// The number of segments in use.
     pub fn segments(&self) -> usize {
         self.owner.shared.map.read().segments()
     }
 
-    /// The term of a durable entry, `None` where the log doesn't have it.
+    /// The term of a durable entry, or `None` if the log doesn't have it.
     pub fn term(&self, index: u64) -> Option<u64> {
         self.owner.shared.map.read().term(index)
     }
@@ -347,12 +348,12 @@ impl Wal {
         Scrub::new(self.owner.shared.map.read().extracts())
     }
 
-    /// Why the log takes no calls any more, where it doesn't.
+    /// Why the log has stopped accepting calls, if it has.
     pub fn stopped(&self) -> Option<WalError> {
         self.owner.shared.stopped()
     }
 
-    /// Where it lies.
+    /// The log's directory.
     pub fn dir(&self) -> &Path {
         &self.owner.dir
     }
@@ -363,16 +364,16 @@ impl Wal {
         self.owner.shared.map.read().extracts().last().map_or(0, |newest| newest.end)
     }
 
-    /// Takes no more calls, finishes those that wait, and returns when the threads have ended. Blocks. Must not be called by
-    /// a `done`.
+    /// Stops accepting calls, finishes the queued ones, and blocks until the threads have exited. Must not be called
+    /// from a `done` callback.
     pub fn close(&self) {
         for worker in self.begin_end() {
-            // One that panicked has told everyone already: its writer was dropped.
+            // A writer that panicked has already failed all its calls, when it was dropped.
             worker.join();
         }
     }
 
-    /// [`Wal::close`] for those who must not block.
+    /// The asynchronous form of [`Wal::close`].
     pub async fn closed(&self) {
         for worker in self.begin_end() {
             worker.ended().await;
@@ -399,11 +400,11 @@ impl Parts {
     /// Gives the writer and the preparer a thread each; in a simulation, a task.
     ///
     /// # Errors
-    /// Where the operating system has no thread to give.
+    /// If the operating system can't start a thread.
     pub fn start(self) -> Result<Wal, WalError> {
         let Self { wal, writer, preparer } = self;
         let fail = |e| WalError::from(DiskError::new(Call::Open, wal.dir(), e));
-        // Either the thread or the task gets it, and the other is dropped without having begun.
+        // `Worker::begin` runs either the thread's closure or the task, so both need access to the value.
         let (writer, preparer) = (Arc::new(Mutex::new(Some(writer))), Arc::new(Mutex::new(Some(preparer))));
         let (by_task, dir) = (Arc::clone(&writer), wal.dir().to_owned());
         let writing =
@@ -440,9 +441,9 @@ pub(super) fn recovered(replay: &Replay, newest: &Newest, identity: Identity) ->
     }
 }
 
-/// Keeps the file that was prepared to be the next segment, if it was a segment before, and removes the others. Zeros
-/// are written anew: the process that wrote them may have ended because they couldn't be synced, and the cache would
-/// show them all the same.
+/// Keeps the file that was prepared as the next segment if it is a recycled one, and removes the other unused files. A
+/// zero-filled file is not trusted: the previous process may have died because its sync failed, and the page cache
+/// would still show the zeros.
 fn keep_spare(
     disk: &dyn Disk,
     dir: &Path,

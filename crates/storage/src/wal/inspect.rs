@@ -1,4 +1,4 @@
-//! The log for a human's eyes.
+//! A human-readable dump of the log, for `semel inspect`.
 
 use std::path::Path;
 
@@ -11,12 +11,11 @@ use super::{
 };
 use crate::disk::{Disk, Mode};
 
-/// Describes a log, line by line: every header, frame and footer of the segments in `path`, which is the log's directory
-/// or one of its segments. Works without knowing whose log it is, and changes nothing. `payload` says in a few words
-/// what a payload holds, by the kind of its frame.
+/// Calls `line` with a description of every header, frame and footer in `path`, which is the log's directory or one of
+/// its segments. Needs no identity, and changes nothing. `payload` summarizes the payload of a frame.
 ///
 /// # Errors
-/// Whatever the disk says, and [`WalError::NotCreated`] where there is no segment. Damage is described, no error.
+/// A disk error, or [`WalError::NotCreated`] if there is no segment. Damage is described, and is not an error.
 pub fn inspect(
     disk: &dyn Disk,
     path: &Path,

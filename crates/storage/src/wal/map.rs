@@ -1,12 +1,16 @@
-//! Where each entry lies. Pure: the writer feeds it what it has synced, recovery what it reads, and both get the same.
+//! The log's sparse in-memory index, from an entry's index to its segment and offset.
 //!
-//! It stays small: for each segment a point every [`WAL_POINT_BYTES`] of frames, and for the log one pair for each run
-//! of entries of one term. A reader goes from the nearest point on.
+//! It does no I/O. The writer feeds it the frames that it has synced, recovery feeds it the frames that it reads, and
+//! both arrive at the same index.
+//!
+//! To stay small, it stores one offset (a *point*) for every [`WAL_POINT_BYTES`] of frames, and one pair for each run
+//! of entries with the same term. A reader scans forward from the nearest point. An *extent* is the index of one
+//! segment.
 //!
 //! Invariants:
-//! - M1 `first <= next`; entries are exactly `first..next`; everything below `first` was purged or never was.
-//! - M2 Extents are in the order of their sequences, and their `next` never falls from one to the next.
-//! - M3 From a point to the next one of its extent, the entries follow each other without one that is void.
+//! - M1 `first <= next`. The entries are exactly `first..next`. Those below `first` were purged or never existed.
+//! - M2 Extents are ordered by their segments' sequence numbers, and their `next` never decreases.
+//! - M3 The entries between two points of an extent are consecutive, with no truncated entry among them.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -19,12 +23,13 @@ use super::segment::{Footer, Point, Segment};
 pub(super) struct Bounds {
     pub(super) first: u64,
     pub(super) next: u64,
-    /// One above the last entry purged, 0 where none was. It's `first`, but for a log that began higher.
+    /// One above the last purged entry, or 0 if none was purged. It equals `first`, unless the log began at a higher
+    /// index.
     pub(super) floor: u64,
 }
 
 impl Bounds {
-    /// Whether an entry with this index may come next. A log without past may begin anywhere.
+    /// Whether an entry with this index may come next. A log that never had an entry may begin at any index.
     pub(super) fn accepts(&self, index: u64) -> bool {
         index == self.next || *self == Self::default()
     }
@@ -36,8 +41,9 @@ impl Bounds {
         self.next = index + 1;
     }
 
-    /// Makes `from` and what follows void; answers what is void in truth: never what is purged. While a log is being
-    /// recovered, `from` can lie below `first`: the segments that held what it voids are gone already.
+    /// Discards the entries from `from` on, but never moves below the purge point. Returns the new `next`. During
+    /// recovery, `from` can be below `first`, if the segments that held the truncated entries have already been
+    /// deleted.
     pub(super) fn truncate(&mut self, from: u64) -> u64 {
         self.next = self.next.min(from.max(self.floor));
         self.first = self.first.min(self.next);
@@ -60,16 +66,16 @@ struct Extent {
     end: u64,
 }
 
-/// Where to read on.
+/// A range of consecutive entries in one segment, starting at an index point.
 pub(super) struct Run {
     pub(super) segment: Arc<Segment>,
     pub(super) offset: u64,
-    /// The first index behind the run.
+    /// The first index after the run.
     pub(super) until: u64,
     pub(super) end: u64,
 }
 
-/// A segment as the scrub reads it.
+/// A segment and the end of its synced frames, for the scrub.
 #[derive(Clone)]
 pub(super) struct Extract {
     pub(super) segment: Arc<Segment>,
@@ -84,12 +90,13 @@ pub(super) struct Map {
     extents: VecDeque<Extent>,
     /// First index and term of each run of entries of one term.
     terms: VecDeque<(u64, u64)>,
-    /// The next entry begins a point: what precedes it on disk doesn't precede it in the log (M3).
+    /// Whether the next entry needs a new point, because the entry before it on disk isn't its predecessor in the log
+    /// (M3).
     fresh: bool,
 }
 
 impl Map {
-    /// The term of the last entry, or of the last one purged; 0 where there was none.
+    /// The term of the last entry, or of the last purged one; 0 if there was none.
     pub(super) fn last_term(&self) -> u64 {
         match self.terms.back() {
             Some((_, term)) => *term,
@@ -97,13 +104,13 @@ impl Map {
         }
     }
 
-    /// A segment that was just begun: its frames end at `end`.
+    /// Adds a newly started segment, whose frames end at `end`.
     pub(super) fn begin(&mut self, segment: Arc<Segment>, end: u64) {
         let next = self.bounds.next;
         self.extents.push_back(Extent { segment, first: next, next, points: Vec::new(), end });
     }
 
-    /// A sealed segment, as its footer tells.
+    /// Adds a sealed segment from its footer.
     pub(super) fn sealed(&mut self, segment: Arc<Segment>, footer: &Footer) {
         self.void(footer.first);
         if self.bounds.first == self.bounds.next {
@@ -122,7 +129,7 @@ impl Map {
         });
     }
 
-    /// An entry whose frame begins at `offset` of the newest segment.
+    /// Adds an entry whose frame begins at `offset` in the newest segment.
     pub(super) fn entry(&mut self, index: u64, term: u64, offset: u64) {
         if index > self.bounds.next {
             self.jump(index);
@@ -137,7 +144,7 @@ impl Map {
         }
     }
 
-    /// Entries from `from` on are void.
+    /// Discards the entries from `from` on.
     pub(super) fn truncate(&mut self, from: u64) {
         let from = self.bounds.truncate(from);
         self.void(from);
@@ -163,17 +170,17 @@ impl Map {
         }
     }
 
-    /// Frames of the newest segment end here, synced.
+    /// Records that the newest segment is synced up to `end`.
     pub(super) fn synced(&mut self, end: u64) {
         self.newest().end = end;
     }
 
-    /// Takes out the oldest segments that hold nothing that isn't purged; never the newest.
+    /// Removes and returns the oldest segments whose entries are all purged. The newest segment always stays.
     pub(super) fn retire(&mut self) -> Vec<Arc<Segment>> {
         let Some((upto, _)) = self.purged else { return Vec::new() };
         let mut retired = Vec::new();
-        // By where the next one began, not by what this one holds now: a later truncation lowers the latter, and the
-        // frame that says so must not outlive what it voids.
+        // Decide by the index at which the next segment started, not by the entries that this one still has. A later
+        // truncation lowers the latter, and its frame must not outlive the entries that it discarded.
         while self.extents.len() > 1 && self.extents[1].segment.header.first_index <= upto + 1 {
             retired.extend(self.extents.pop_front().map(|extent| extent.segment));
         }
@@ -186,7 +193,7 @@ impl Map {
         self.extents.iter().filter_map(bytes).sum()
     }
 
-    /// Where to read the entry `index`.
+    /// The run that contains the entry `index`.
     pub(super) fn run(&self, index: u64) -> Option<Run> {
         if index < self.bounds.first || index >= self.bounds.next {
             return None;
@@ -210,7 +217,7 @@ impl Map {
         Some(self.terms[at].1)
     }
 
-    /// The footer that the newest segment would get now. Terms of entries that lie in it alone.
+    /// The footer that the newest segment would get now. It lists only the terms of that segment's entries.
     pub(super) fn footer(&self) -> Footer {
         let extent = self.extents.back().expect("a log has a segment from its creation on");
         let at = self.terms.partition_point(|(first, _)| *first <= extent.first).saturating_sub(1);
@@ -231,14 +238,14 @@ impl Map {
         }
     }
 
-    /// Points and runs of terms so far: what bounds the footer's size.
+    /// Upper bounds for the numbers of term runs and points in the newest segment's footer.
     pub(super) fn footer_counts(&self) -> (usize, usize) {
         let points = self.extents.back().map_or(0, |extent| extent.points.len());
         let first = self.extents.back().map_or(0, |extent| extent.first);
         (self.terms.len() - self.terms.partition_point(|(from, _)| *from < first) + 1, points)
     }
 
-    /// Segments with entries that are not purged, the one that is written included.
+    /// The number of segments in use, including the one being written.
     pub(super) fn segments(&self) -> usize {
         self.extents.len()
     }
@@ -264,7 +271,7 @@ impl Map {
         self.extents.back_mut().expect("a log has a segment from its creation on")
     }
 
-    /// Forgets where entries from `from` on lie.
+    /// Removes the entries from `from` on from the index.
     fn void(&mut self, from: u64) {
         for extent in self.extents.iter_mut().rev().take_while(|extent| extent.next > from) {
             extent.next = from;
@@ -278,14 +285,14 @@ impl Map {
         self.bounds.next = self.bounds.next.min(from);
         self.bounds.first = self.bounds.first.min(from);
         if self.bounds.first == self.bounds.next {
-            // A run that reached into what is kept may have begun in what is purged: nothing of it is left.
+            // No entry is left, but a term run that began among the purged entries would survive the loop above.
             self.terms.clear();
         }
         self.fresh = true;
     }
 
-    /// Nothing is left of the log, and it goes on at `index`. The newest extent keeps its `first`: what it decided
-    /// about earlier segments stays decided.
+    /// Empties the log and continues at `index`. The newest extent keeps its `first`, so that entries which it
+    /// truncated in earlier segments stay truncated.
     fn jump(&mut self, index: u64) {
         (self.bounds.first, self.bounds.next) = (index, index);
         self.terms.clear();

@@ -1,24 +1,38 @@
-//! The log on disk: everything this node has ever promised to remember.
+//! Write-ahead log: append-only segments with group commit.
 //!
-//! Raft's entries and votes are acknowledged once they are here, and "here" means that fdatasync has returned. The log
-//! is a row of segment files of 64 MiB, filled with zeros ahead of use, so that a sync has nothing but data to flush.
-//! One writer takes all that waits, writes it with one call, syncs it with one call, and tells everyone in the order
-//! in which they came. FORMAT.md beside this file draws the bytes.
+//! Raft's entries and votes are acknowledged only after `fdatasync` has returned for them. The log is a sequence of 64
+//! MiB segment files, which are filled with zeros in advance so that a sync flushes no metadata. A single writer takes
+//! all queued calls as one batch, writes and syncs it once, and acknowledges the calls in order. FORMAT.md in this
+//! directory describes the bytes.
 //!
-//! What holds:
+//! # Terms
+//!
+//! - A *frame* is one checksummed record: an entry, a vote, a truncation and so on.
+//! - A *seal frame* holds no data. An idle writer appends one to prove that its last batch was synced.
+//! - A *sealed segment* is one that the writer has finished and given a footer.
+//! - A *recycled* segment reuses the file of a purged one. Every frame carries its segment's *salt*, a number that
+//!   differs with each reuse, which tells it from the stale frames in the file.
+//! - A *torn tail* is a last write that a crash left incomplete. *Damage* is corruption of bytes that had been synced.
+//!   The `recovery` module explains how they are told apart.
+//!
+//! # Invariants
 //!
 //! - W1 A call is acknowledged only after a sync that covers all its frames has returned.
 //! - W2 Calls take effect and are acknowledged in the order in which they were made.
-//! - W3 After a crash the log is a prefix of what was written, and the prefix holds all that was acknowledged.
-//! - W4 A failed write or sync is final. The log answers every later call with that error; nothing is tried again.
-//! - W5 Damage before the last batch is never taken for a torn tail. In an unsealed last batch the two look the same, so
-//!   the cut is recorded durably before it is made, and the other members decide whether anything is missing.
-//! - W6 The newest vote, purge and peer marks are repeated at the head of each segment, so that older ones can go.
-//! - W7 A frame of an earlier life of a recycled file never counts: its salt differs.
+//! - W3 After a crash the log is a prefix of what was written, and that prefix includes everything acknowledged.
+//! - W4 A failed write or sync poisons the log: every later call returns that error, and nothing is retried.
+//! - W5 Damage before the last batch is never mistaken for a torn tail. In a last batch without a seal frame the two
+//!   look the same. So recovery durably records the [`cut`] before it removes the tail, and the other members decide
+//!   whether anything is missing.
+//! - W6 The newest vote, purge and peer marks are repeated at the start of each segment, so that older segments can be
+//!   deleted.
+//! - W7 A stale frame in a recycled file is never accepted, because its salt differs.
 //!
-//! Reading order: `frame` and `segment` (bytes), `map` (where entries lie), `queue` and `writer` (appending), `segment_pool`
-//! (segments ahead of use), `segment_reader` and `recovery` (opening), `read`, `scrub`, `inspect`; of a stopped node's log `verify`
-//! and `view`, which leave it as it lies.
+//! # Reading order
+//!
+//! `frame` and `segment` (encoding), `map` (the index of entries), `queue` and `writer` (appending), `segment_pool`
+//! (preallocation), `segment_reader` and `recovery` (opening), then `read`, `scrub` and `inspect`. `verify` and `view`
+//! read a stopped node's log without changing it.
 
 pub mod cut;
 mod error;
@@ -57,26 +71,26 @@ pub use writer::{Step, Writer};
 /// One log entry. The payload is opaque.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WalEntry {
-    /// Its index: each entry's is one above the last one's.
+    /// Its index. Indexes are consecutive.
     pub index: u64,
     /// The term in which it was proposed.
     pub term: u64,
-    /// What it says.
+    /// The encoded entry.
     pub payload: Bytes,
 }
 
-/// Up to where entries are no longer needed.
+/// The purge point: entries up to it are no longer needed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Purged {
-    /// The last entry that isn't needed.
+    /// The index of the last purged entry.
     pub index: u64,
     /// Its term.
     pub term: u64,
-    /// What the caller wants to know of it later; opaque.
+    /// Opaque data that the caller gets back from recovery.
     pub payload: Bytes,
 }
 
-/// How a log is laid out.
+/// The log's segment sizes and metrics.
 #[derive(Debug, Clone)]
 pub struct Options {
     segment_bytes: u64,
@@ -85,12 +99,12 @@ pub struct Options {
     measured: Option<Measured>,
 }
 
-/// What the log counts of its writes. Clones share it.
+/// Metrics of the log's writes. Clones share them.
 #[derive(Clone, Debug)]
 pub struct Measured {
-    /// Times that a batch was made durable.
+    /// The number of batches synced.
     pub syncs: Counter,
-    /// Time that writing and syncing a batch took, s.
+    /// The time to write and sync a batch, in seconds.
     pub seconds: Histogram,
     /// Bytes written in batches.
     pub bytes: Counter,
@@ -107,10 +121,10 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Segments of so many bytes.
+    /// Options for segments of a fixed size.
     ///
     /// # Errors
-    /// [`WalError::SegmentBytes`] below the least.
+    /// [`WalError::SegmentBytes`] if the size is below the minimum.
     pub fn new(segment_bytes: u64) -> Result<Self, WalError> {
         if segment_bytes < WAL_SEGMENT_BYTES_MIN {
             return Err(WalError::SegmentBytes { bytes: segment_bytes, bytes_min: WAL_SEGMENT_BYTES_MIN });
@@ -126,7 +140,7 @@ impl Options {
         Self { first_segment_bytes: WAL_SEGMENT_BYTES_MIN, ..Self::default() }
     }
 
-    /// The same log, measured.
+    /// Records metrics in `measured`.
     #[must_use]
     pub fn measured(self, measured: Measured) -> Self {
         Self { measured: Some(measured), ..self }
@@ -139,16 +153,16 @@ impl Options {
     }
 }
 
-/// What was cut behind the last frame when a log was opened. It may have been acknowledged (see W5).
+/// An incomplete tail that recovery has removed. It may have been acknowledged (see W5).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TornTail {
     /// The segment.
     pub file: PathBuf,
-    /// Where the tail began, bytes.
+    /// The byte offset at which the tail began.
     pub offset: u64,
-    /// Its length as copied, bytes.
+    /// The number of bytes copied.
     pub bytes: u64,
-    /// Whole frames that lay behind the tear.
+    /// The number of valid frames after the first invalid one.
     pub frames: u64,
     /// Where it was copied to.
     pub copy: PathBuf,
@@ -161,22 +175,22 @@ pub struct Recovered {
     pub vote: Option<Bytes>,
     /// The newest purge.
     pub purged: Option<Purged>,
-    /// The first entry there is, if `first < next`.
+    /// The index of the first entry, if `first < next`.
     pub first: u64,
     /// One above the last entry.
     pub next: u64,
-    /// Term of the last entry, or of the last one purged; 0 where there was none.
+    /// The term of the last entry, or of the last purged one; 0 if there was none.
     pub last_term: u64,
     /// What each peer has acknowledged, by node id.
     pub peer_marks: Vec<PeerMark>,
-    /// Whose log it is.
+    /// The node, cluster and disk that the log belongs to.
     pub identity: Identity,
-    /// What was cut.
+    /// The torn tail that recovery removed, if any.
     pub torn: Option<TornTail>,
 }
 
 impl Recovered {
-    /// Index of the last entry, `None` where there is none.
+    /// The index of the last entry, or `None` if the log is empty.
     pub fn last(&self) -> Option<u64> {
         (self.first < self.next).then(|| self.next - 1)
     }

@@ -1,4 +1,4 @@
-//! What waits for the writer, and what all handles of a log share.
+//! The bounded write queue, and the other state that the log's handles and its writer share.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -24,7 +24,7 @@ use super::{
     segment_pool::SegmentPool,
 };
 
-/// Told when the call's frames are durable, or why they never will be.
+/// A callback that is called once a call's frames are durable or have failed.
 pub(super) type Done = Box<dyn FnOnce(Result<(), WalError>) + Send>;
 
 pub(super) enum Work {
@@ -34,7 +34,7 @@ pub(super) enum Work {
     Purge(Purged),
     Mark(PeerMark),
     Forget(NodeId),
-    /// Goes on in the next segment, if there is room for one.
+    /// Starts a new segment, if the disk has space for one.
     Roll,
 }
 
@@ -44,11 +44,11 @@ pub(super) struct Request {
     pub(super) done: Done,
 }
 
-/// In what state a log is for its callers.
+/// The queued calls, and the state against which new calls are validated.
 struct Queue {
     requests: VecDeque<Request>,
     bytes: u64,
-    /// The indexes there will be once all that waits is written.
+    /// The log's bounds once all queued calls are written.
     bounds: Bounds,
     marked: BTreeSet<NodeId>,
     closed: bool,
@@ -61,11 +61,11 @@ pub(super) struct Shared {
     arrived: Condvar,
     pub(super) arrived_task: Notify,
     room: Notify,
-    /// Whether `queue` holds any, to be seen without its lock.
+    /// Whether `queue` has requests. It can be read without taking the lock.
     has_requests: AtomicBool,
-    /// Bytes of the present segment behind what is synced.
+    /// The bytes left in the current segment after the synced frames.
     pub(super) left: AtomicU64,
-    /// Synced entries alone.
+    /// The index. It has only synced entries.
     pub(super) map: RwLock<Map>,
     pub(super) pool: SegmentPool,
 }
@@ -86,7 +86,7 @@ impl Shared {
         }
     }
 
-    /// Queues a call, or tells `done` at once why not.
+    /// Queues a call, or rejects it by calling `done` at once.
     pub(super) fn submit(&self, work: Work, done: Done) {
         let mut queue = self.queue.lock();
         let bytes = match queue.admit(&work) {
@@ -98,7 +98,7 @@ impl Shared {
         };
         queue.bytes += bytes;
         queue.requests.push_back(Request { work, bytes, done });
-        // The writer takes the others with the first.
+        // Only the first request needs to wake the writer, which takes the later ones with it.
         if queue.requests.len() == 1 {
             self.has_requests.store(true, Ordering::Release);
             drop(queue);
@@ -107,7 +107,7 @@ impl Shared {
         }
     }
 
-    /// Moves what waits into `into`, which is empty, up to about so many bytes. Answers whether the log was closed.
+    /// Moves up to about `bytes_max` of requests into `into`, which must be empty. Returns whether the log is closed.
     pub(super) fn take(&self, bytes_max: u64, into: &mut VecDeque<Request>) -> bool {
         let mut queue = self.queue.lock();
         if queue.bytes <= bytes_max {
@@ -140,7 +140,7 @@ impl Shared {
         }
     }
 
-    /// Waits until there may be room for the next segment.
+    /// Waits until the disk may have space for the next segment.
     pub(super) fn wait_for_room(&self) {
         let mut queue = self.queue.lock();
         if !queue.closed && queue.failed.is_none() {
@@ -148,13 +148,13 @@ impl Shared {
         }
     }
 
-    /// There is room for the next segment again: a writer that waits goes on.
+    /// Wakes a writer that is waiting for disk space.
     pub(super) fn has_room_again(&self) {
         self.arrived.notify_all();
         self.arrived_task.notify_one();
     }
 
-    /// What fits while there is no room for the next segment, a part kept back.
+    /// See [`Wal::last_room`](super::Wal::last_room).
     pub(super) fn last_room(&self) -> Option<u64> {
         self.pool.is_out_of_space().then(|| {
             let kept = self.pool.segment_bytes() / WAL_ROOM_KEPT;
@@ -163,13 +163,13 @@ impl Shared {
         })
     }
 
-    /// Whether no more calls come.
+    /// Whether the log has been closed.
     pub(super) fn is_closed(&self) -> bool {
         self.queue.lock().closed
     }
 
-    /// Looks out for a call for a moment: whether one came. Where it does, that costs less than to fall asleep and be woken, which
-    /// takes as long as a good part of a sync; and each look leaves the processor to whoever has more to do.
+    /// Spins briefly, and returns whether a call has arrived. That is cheaper than sleeping and being woken, which
+    /// takes a good part of a sync's time. Each iteration yields the CPU to other threads.
     pub(super) fn spin_for_work(&self) -> bool {
         for _ in 0..WAL_LOOKS_BEFORE_SLEEP {
             if self.has_requests.load(Ordering::Acquire) {
@@ -180,7 +180,7 @@ impl Shared {
         false
     }
 
-    /// Waits as long as a batch may stay unsealed; true where nothing came.
+    /// Waits for a call until a seal frame is due. Returns true if none has arrived.
     pub(super) fn wait_before_seal(&self) -> bool {
         let mut queue = self.queue.lock();
         if !queue.requests.is_empty() || queue.closed {
@@ -190,7 +190,7 @@ impl Shared {
         queue.requests.is_empty()
     }
 
-    /// Waits until a call would not be refused for want of room.
+    /// Waits until the queue has space for another call.
     pub(super) async fn room(&self) -> Result<(), WalError> {
         loop {
             let notified = self.room.notified();
@@ -207,7 +207,7 @@ impl Shared {
         }
     }
 
-    /// The first error stays the answer for good; everyone who waits gets it.
+    /// Poisons the log. Queued calls and all later ones fail with the first error.
     pub(super) fn fail(&self, error: WalError) {
         let (error, waiting) = {
             let mut queue = self.queue.lock();
@@ -224,7 +224,7 @@ impl Shared {
         }
     }
 
-    /// No more calls; the writer finishes those that wait.
+    /// Stops accepting calls. The writer finishes the queued ones.
     pub(super) fn close(&self) {
         self.queue.lock().closed = true;
         self.arrived.notify_all();
@@ -233,7 +233,7 @@ impl Shared {
         self.pool.close();
     }
 
-    /// Why the log takes no calls, where it doesn't.
+    /// Why the log has stopped accepting calls, if it has.
     pub(super) fn stopped(&self) -> Option<WalError> {
         self.queue.lock().stopped()
     }
@@ -253,7 +253,7 @@ impl Queue {
         self.requests.len() >= WAL_QUEUE_CALLS_MAX || self.bytes >= WAL_QUEUE_BYTES_MAX
     }
 
-    /// Judges a call and remembers what it will have changed. Answers its bytes.
+    /// Validates a call, and applies it to `bounds` and `marked`. Returns its size in bytes.
     fn admit(&mut self, work: &Work) -> Result<u64, WalError> {
         if let Some(error) = self.stopped() {
             return Err(error);

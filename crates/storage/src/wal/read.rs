@@ -1,4 +1,4 @@
-//! Reading entries back.
+//! Reads ranges of entries from the log.
 
 use std::ops::Range;
 
@@ -14,7 +14,8 @@ use super::{
     segment_reader::SegmentReader,
 };
 
-/// The map is locked only while a place is looked up: the run holds its segment, which is not used again meanwhile.
+/// Reads entries. The map is locked only for each lookup: a run holds its segment, which keeps that from being
+/// recycled.
 pub(super) fn read(map: &RwLock<Map>, range: Range<u64>, bytes_max: usize) -> Result<Vec<WalEntry>, WalError> {
     let mut entries = Vec::new();
     let mut bytes_left = bytes_max;
@@ -37,7 +38,7 @@ pub(super) fn read(map: &RwLock<Map>, range: Range<u64>, bytes_max: usize) -> Re
     Ok(entries)
 }
 
-/// Reads entries of one run until `bytes_left` is used up; answers the index to go on with.
+/// Reads entries of one run until `bytes_left` is used up. Returns the next index to read.
 fn read_run(
     run: &Run,
     range: Range<u64>,

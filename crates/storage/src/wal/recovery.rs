@@ -1,7 +1,27 @@
-//! What a directory holds, judged file by file and frame by frame, before anything is appended to it.
+//! Crash recovery: validates the log's files and rebuilds its index before anything is appended.
 //!
-//! A place without a frame is a torn tail only where nothing behind it proves that it was synced; else it's damage, and
-//! the log isn't served. A torn tail is copied aside, zeroed and reported, never cut without a word.
+//! # Torn write or damage?
+//!
+//! Recovery reads the newest segment until it finds no valid frame. Unless that is simply the end of the log, there are
+//! two possible causes, and a checksum can't tell them apart:
+//!
+//! - A *torn write*: a crash interrupted the last batch before its sync returned. Nothing in that batch was
+//!   acknowledged, so it can be removed.
+//! - *Damage*: the bytes were synced, perhaps acknowledged, and corrupted later. Removing them would silently lose
+//!   data, so the log refuses to open.
+//!
+//! Valid frames after the invalid one prove nothing by themselves, because a disk may persist the sectors of one write
+//! in any order. So every frame carries `durable_upto`, the offset up to which the segment had been synced when the
+//! frame was written. Recovery searches the rest of the segment for valid frames. If one has a `durable_upto` past the
+//! invalid offset, or if the segment has a footer, that offset had been synced, and it is damage.
+//!
+//! For example, let a batch start at offset 8,000 and have a bad checksum at 8,200. A later frame with `durable_upto`
+//! 8,000 is from the same batch, which may be torn. One with `durable_upto` 9,000 is from a later batch, and proves
+//! damage.
+//!
+//! The last batch has no later batch to prove its sync, so an idle writer appends a seal frame for that purpose. If the
+//! node crashes before that, damage to the last batch looks like a torn write. That is why a torn tail is never removed
+//! silently: it is copied to a file, recorded in the [`cut`] file, zeroed and reported (W5).
 
 use std::{
     path::{Path, PathBuf},
@@ -32,17 +52,17 @@ pub(super) struct Candidate {
     pub(super) file: Arc<dyn File>,
     pub(super) bytes: u64,
     header: HeaderRead,
-    /// Something in it bears the salt of this sequence, for those that weren't begun.
+    /// Whether the file contains its own sequence's salt. Only meaningful for a file that isn't in use.
     salted: bool,
 }
 
-/// The files of a directory: those in use, oldest first, and those that aren't.
+/// The segment files of a directory, classified by whether they are in use.
 pub(super) struct Survey {
-    /// Consecutive sequences, up to the newest.
+    /// The segments in use, oldest first. Their sequence numbers are consecutive.
     pub(super) used: Vec<Segment>,
-    /// Below a gap: needed only where the purge doesn't cover them.
+    /// Files below a gap in the sequence. Recovery fails unless all their entries were purged.
     pub(super) before: Vec<Candidate>,
-    /// Above the newest in use: prepared and not begun, as far as anyone was told.
+    /// Files above the newest segment in use. They were preallocated, and no frame proves that they were started.
     pub(super) unused: Vec<Candidate>,
 }
 
@@ -54,7 +74,7 @@ impl Candidate {
         }
     }
 
-    /// Its header, or why it isn't in use.
+    /// The file's header, or a description of why the file isn't in use.
     pub(super) fn begun(&self) -> Result<Header, String> {
         match (&self.header, self.own_header()) {
             (_, Some(header)) => Ok(*header),
@@ -69,8 +89,8 @@ impl Candidate {
         Damage { file: self.path.clone(), offset: 0, what }
     }
 
-    /// Whether frames prove that the header and what is repeated behind it were written and synced. Before that,
-    /// nothing in the segment was acknowledged, and the vote may be missing in it: the one before counts.
+    /// Whether a frame proves that the header and the carried-over frames were synced. Without that proof the segment
+    /// may lack the vote, so the previous segment counts as the newest.
     fn was_begun(&mut self, identity: &Identity) -> Result<bool, DiskError> {
         let mut reader = SegmentReader::new(&*self.file, self.bytes);
         let behind = reader.scan_tail(HEADER_BYTES as u64, identity.salt(self.sequence))?;
@@ -78,8 +98,8 @@ impl Candidate {
         Ok(behind.durable_upto >= HEADER_BYTES as u64)
     }
 
-    /// The sequence of its earlier life, where it can serve as the next segment without its zeros: nothing in it may
-    /// bear the salt that it's going to get.
+    /// The file's previous sequence number, if it can be reused as the next segment without being zeroed. For that, it
+    /// must not already contain the salt that it is going to get.
     pub(super) fn recycled_from(&self) -> Option<u64> {
         match &self.header {
             HeaderRead::Sound(header) if header.sequence < self.sequence && !self.salted => Some(header.sequence),
@@ -113,21 +133,21 @@ pub(super) fn candidates(disk: &dyn Disk, dir: &Path, mode: Mode) -> Result<Vec<
     Ok(found)
 }
 
-/// The identity that the newest segment in use tells, `None` where there is none: also where a log was about to be created,
-/// and has a header and nothing behind it.
+/// The identity in the newest valid header, or `None` if there is no log. A header without any frames is an interrupted
+/// creation, and counts as no log.
 pub(super) fn identity(disk: &dyn Disk, dir: &Path) -> Result<Option<Identity>, WalError> {
     let found = candidates(disk, dir, Mode::Read)?;
     let Some(identity) = found.iter().rev().find_map(Candidate::own_header).map(|header| header.identity) else {
         return Ok(None);
     };
-    // What is damaged has an identity all the same: whoever opens it says what is wrong.
+    // A damaged log still has an identity. Opening it reports the damage.
     match survey(disk, dir, &identity, Mode::Read) {
         Ok(survey) if survey.used.is_empty() => Ok(None),
         _ => Ok(Some(identity)),
     }
 }
 
-/// Sorts out the files. `used` is empty where no log was created.
+/// Classifies the segment files. `used` is empty if no log was created.
 pub(super) fn survey(disk: &dyn Disk, dir: &Path, expected: &Identity, mode: Mode) -> Result<Survey, WalError> {
     let mut found = candidates(disk, dir, mode)?;
     for candidate in &found {
@@ -152,9 +172,9 @@ pub(super) fn survey(disk: &dyn Disk, dir: &Path, expected: &Identity, mode: Mod
                 found.push(candidate);
                 break;
             }
-            // Its header is gone, but its frames say that it was synced: it must not pass for one never begun.
+            // The header is invalid, but frames prove that it was synced. This must not be mistaken for an unused file.
             (true, None) => return Err(WalError::damaged(candidate.damage(Flaw::Header))),
-            // The file had its length before it got a header.
+            // A file is allocated in full before its header is written, so this one has been truncated.
             (false, Some(header)) if candidate.bytes < header.bytes => {
                 return Err(WalError::damaged(candidate.damage(Flaw::Header)));
             }
@@ -178,7 +198,7 @@ pub(super) fn survey(disk: &dyn Disk, dir: &Path, expected: &Identity, mode: Mod
     Ok(Survey { used, before: found, unused })
 }
 
-/// What frames build up.
+/// The state that recovery rebuilds from footers and frames.
 #[derive(Default)]
 pub(super) struct Replay {
     pub(super) map: Map,
@@ -186,7 +206,7 @@ pub(super) struct Replay {
 }
 
 impl Replay {
-    /// Takes in the next frame of the newest segment.
+    /// Applies the next frame of the newest segment.
     pub(super) fn apply(&mut self, frame: &Frame<'_>, offset: u64) -> Result<(), Flaw> {
         match frame.kind {
             Kind::Entry => {
@@ -217,7 +237,7 @@ impl Replay {
     }
 }
 
-/// Copies aside and reports what a segment holds that was never begun: a first batch that was torn.
+/// Handles a torn first batch in a segment that doesn't count as started: copies it aside and reports it.
 pub(super) fn torn_beginning(disk: &dyn Disk, dir: &Path, unused: &[Candidate]) -> Result<Option<TornTail>, WalError> {
     let Some((candidate, header)) = unused.first().and_then(|first| Some((first, *first.own_header()?))) else {
         return Ok(None);
@@ -232,7 +252,7 @@ pub(super) fn torn_beginning(disk: &dyn Disk, dir: &Path, unused: &[Candidate]) 
     cut_torn_tail(disk, dir, &segment, at, &behind)
 }
 
-/// A segment's footer, `None` where it has none of its life.
+/// Reads a segment's footer. Returns `None` if it is missing, invalid or left over from before recycling.
 pub(super) fn read_footer(segment: &Segment) -> Result<Option<Footer>, DiskError> {
     let (file, salt, length) = (&*segment.file, segment.header.salt, segment.bytes());
     let mut tail = [0_u8; FOOTER_TAIL_BYTES];
@@ -252,12 +272,12 @@ pub(super) struct Newest {
     /// Where its frames end.
     pub(super) end: u64,
     pub(super) sealed: bool,
-    /// Its last frame is a seal.
+    /// Whether its last frame is a seal frame.
     pub(super) ends_in_seal: bool,
     pub(super) torn: Option<TornTail>,
 }
 
-/// Whether what recovery reads is mended, to be appended to, or left as it lies.
+/// Whether recovery prepares the log for appending, or only reads it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum RecoveryMode {
     /// The newest segment is made durable, and its torn tail is cut.
@@ -266,7 +286,7 @@ pub(super) enum RecoveryMode {
     ReadOnly,
 }
 
-/// Replays the footers of the sealed segments and all frames of the newest one, and mends the newest.
+/// Replays the footers of the sealed segments and all frames of the newest one, which it repairs if `mode` says so.
 pub(super) fn replay(
     disk: &dyn Disk,
     dir: &Path,
@@ -337,7 +357,8 @@ fn replay_newest(
         Some(no @ NoFrame::Kind(_)) => return Err(damage(&segment, at, Flaw::Frame(no))),
         Some(no) => {
             let behind = reader.scan_tail(at, salt)?;
-            // Whatever was sealed was synced first, to the last frame.
+            // It is damage if this offset had been synced. A frame's `durable_upto` can prove that, and so can a
+            // footer, which is written only after all frames are synced.
             if (behind.durable_upto > at || durable > at || footer.is_some()) && !planted!(DamageCut) {
                 return Err(damage(&segment, at, Flaw::Frame(no)));
             }
@@ -354,8 +375,9 @@ fn replay_newest(
     Ok(Newest { segment, end: at, sealed: footer.is_some(), ends_in_seal, torn })
 }
 
-/// Makes sure that what was read is on the disk. A process before may have died of a failed sync: its pages are in the
-/// cache, marked clean, and not on the disk, and a sync alone would leave them so. Written again, they're synced.
+/// Writes the bytes from `durable_upto` to `end` again, and syncs them. The previous process may have died of a failed
+/// sync. That leaves pages marked clean in the page cache although the disk lacks them, and a sync alone would skip
+/// them.
 fn make_durable(segment: &Segment, durable_upto: u64, end: u64) -> Result<(), WalError> {
     let mut at = if durable_upto < HEADER_BYTES as u64 { 0 } else { durable_upto };
     let mut piece = Vec::new();
@@ -368,13 +390,14 @@ fn make_durable(segment: &Segment, durable_upto: u64, end: u64) -> Result<(), Wa
     Ok(segment.file.sync_data()?)
 }
 
-/// Whether bytes of this life lie behind the last frame, which ends at `at`. In a file that was used before, they are its
-/// past, unless they bear the salt of this life.
+/// Whether there is a partial write after the last valid frame, which ends at `at`. In a zero-filled file, any non-zero
+/// byte is one. A recycled file is full of stale bytes, so only the current salt counts there.
 pub(super) fn is_torn(segment: &Segment, at: u64, behind: &TailScan) -> bool {
     behind.salted || (segment.header.recycled_from == 0 && behind.data_end > at)
 }
 
-/// Copies what lies behind the last frame aside, and zeroes it. `None` where nothing of this life lies there.
+/// Copies the torn tail at `at` to a file, records the cut, and zeroes the tail. Returns `None` if there is no torn
+/// tail.
 fn cut_torn_tail(
     disk: &dyn Disk,
     dir: &Path,
@@ -414,7 +437,7 @@ fn cut_torn_tail(
     Ok(Some(TornTail { file, offset: at, bytes: end - at, frames: behind.frames, copy }))
 }
 
-/// Whether the tail at `at` is a seal with one flipped bit and nothing after it. A seal acknowledges nothing.
+/// Whether the tail at `at` is a seal frame with one flipped bit and nothing after it. Removing that loses no data.
 fn is_only_a_seal(segment: &Segment, at: u64) -> Result<bool, DiskError> {
     let (mut seal, salt, end) = (Vec::new(), segment.header.salt, at + HEAD_BYTES as u64);
     Frame { kind: Kind::Seal, index: 0, term: 0, durable_upto: at, payload: &[] }.encode(salt, &mut seal);
@@ -427,7 +450,7 @@ fn copy_number(name: &str) -> Option<u64> {
     name.strip_prefix("torn-")?.strip_suffix(".bin")?.split('-').next()?.parse().ok()
 }
 
-/// Removes files that no log uses.
+/// Removes unused segment files durably.
 pub(super) fn remove_all(disk: &dyn Disk, dir: &Path, files: &[Candidate]) -> Result<(), DiskError> {
     for candidate in files {
         disk.remove(&candidate.path)?;

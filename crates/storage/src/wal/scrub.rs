@@ -1,4 +1,4 @@
-//! Reading every byte, to find damage while there are peers to heal from.
+//! Data scrubbing: rereads the whole log, to find latent corruption while the peers still have good copies.
 
 use std::collections::VecDeque;
 
@@ -14,13 +14,13 @@ use super::{
 };
 use crate::disk::DiskError;
 
-/// One pass over the segments there were when it began, in steps of about [`SCRUB_STEP_BYTES`]. Whoever drives it
-/// decides how long to rest between them.
+/// One pass over the segments that existed when it began, in steps of about [`SCRUB_STEP_BYTES`]. The caller decides
+/// how long to pause between steps.
 pub struct Scrub {
     left: VecDeque<Extract>,
-    /// How far the first of them is read, bytes.
+    /// The offset reached in the first remaining segment.
     at: u64,
-    /// The index that its next entry must have; `None` where any may come.
+    /// The index that the next entry must have, or `None` if any is allowed.
     next: Option<u64>,
 }
 
@@ -29,7 +29,7 @@ pub struct Scrub {
 pub struct Scrubbed {
     /// Bytes read.
     pub bytes: u64,
-    /// The first damage in the segment, if any: the pass goes on with the next one.
+    /// The first damage in the segment, if any. The pass then continues with the next segment.
     pub damage: Option<Damage>,
 }
 
@@ -38,10 +38,10 @@ impl Scrub {
         Self { left: segments.into(), at: 0, next: None }
     }
 
-    /// Reads on in a segment. `Break` when it's done with: sound, or damaged there.
+    /// Checks the next part of a segment.
     fn read_on(&mut self, segment: &Segment, end: u64, sealed: bool) -> Result<Step, DiskError> {
         if self.at == 0 {
-            // Damage to the disk doesn't show in the page cache.
+            // Evict the cached pages, which would hide damage on the disk.
             segment.file.uncache(if sealed { segment.bytes() } else { end });
             let mut block = [0_u8; HEADER_BYTES];
             segment.file.read_exact_at(&mut block, 0)?;
@@ -71,7 +71,7 @@ impl Scrub {
     }
 }
 
-/// What reading on in a segment came to.
+/// The result of checking a part of a segment.
 enum Step {
     More,
     Sound,
@@ -86,7 +86,7 @@ impl Iterator for Scrub {
         let (before, sealed) = (self.at, self.left.len() > 1);
         let step = match self.read_on(&segment, end, sealed) {
             Ok(step) => step,
-            // Whatever can't be read may be readable the next time; what follows is read all the same.
+            // A read error may be transient. Report it, and continue with the next segment.
             Err(error) => {
                 self.left.pop_front();
                 (self.at, self.next) = (0, None);
@@ -105,7 +105,7 @@ impl Iterator for Scrub {
     }
 }
 
-/// Whether an entry has the index that the frames before allow; `None` where they allow any.
+/// Whether an entry has the index that the preceding frames require. Updates `next`, which is `None` if any is allowed.
 fn follows(frame: &Frame<'_>, next: &mut Option<u64>) -> bool {
     match frame.kind {
         Kind::Entry => {

@@ -1,5 +1,4 @@
-//! One segment file: its header, its footer and their bytes. Pure but for [`Segment`], which holds the open file.
-//! Drawn in FORMAT.md.
+//! Encoding and decoding of a segment's header and footer. FORMAT.md has the layout.
 
 use std::sync::Arc;
 
@@ -8,7 +7,7 @@ use semel_core::id::{ClusterId, DiskId, LineageId, NodeId};
 use super::frame::{u32_at, u64_at};
 use crate::disk::File;
 
-/// Bytes of the header; the first frame begins behind it.
+/// The size of the header. The first frame follows it.
 pub(super) const HEADER_BYTES: usize = 4096;
 const HEADER_MAGIC: [u8; 8] = *b"SEMELWAL";
 const VERSION: u32 = 1;
@@ -22,12 +21,12 @@ pub(super) const FOOTER_TAIL_BYTES: usize = 16;
 const FOOTER_TAIL_MAGIC: [u8; 4] = *b"DONE";
 const PAIR_BYTES: usize = 16;
 
-/// Whose log it is. Every segment says so, and a log of another is never opened.
+/// The owner of a log. Every segment's header has it, and a log with another identity is never opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
-    /// Made at the cluster's birth, kept by every restore.
+    /// Generated when the cluster is first created, and preserved by restores.
     pub lineage_id: LineageId,
-    /// This incarnation of the cluster.
+    /// The cluster. A restore gives it a new id.
     pub cluster_id: ClusterId,
     /// The node.
     pub node_id: NodeId,
@@ -36,8 +35,8 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Salt of a segment: a frame of another life of the same file never passes for one of this life. Successive lives
-    /// differ for sure, and the disk's part keeps clients from guessing what a frame inside a payload would need.
+    /// The salt of a segment. It changes with each reuse of a file, so a stale frame is never taken for a current one.
+    /// It also depends on the disk id, so that a client can't craft a payload that looks like a valid frame.
     pub(super) fn salt(&self, sequence: u64) -> u32 {
         crc32fast::hash(&self.disk_id.0).wrapping_add(sequence as u32)
     }
@@ -48,24 +47,24 @@ impl Identity {
 pub(super) struct Header {
     pub(super) identity: Identity,
     pub(super) sequence: u64,
-    /// The index that the next entry had when the segment was begun.
+    /// The index of the log's next entry when the segment was started.
     pub(super) first_index: u64,
-    /// The term of the entry before, 0 where there was none.
+    /// The term of the entry before that, or 0 if there was none.
     pub(super) previous_term: u64,
     pub(super) salt: u32,
-    /// The sequence in the file's previous life, 0 where it was zero-filled.
+    /// The file's sequence number before it was recycled, or 0 if it was zero-filled.
     pub(super) recycled_from: u64,
-    /// The file's length: one that is shorter now has lost something.
+    /// The file's length, to detect truncation.
     pub(super) bytes: u64,
 }
 
-/// What the first 4 KiB of a file are.
+/// The result of decoding a file's first 4 KiB.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum HeaderRead {
     Sound(Header),
     /// All zeros: never written.
     Blank,
-    /// Sound, of a version this one doesn't know.
+    /// A valid header with an unknown format version.
     Version(u32),
     Damaged,
 }
@@ -118,23 +117,24 @@ impl Header {
     }
 }
 
-/// Where entries from `index` on begin.
+/// An entry of the sparse index: the offset of the entry `index`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Point {
     pub(super) index: u64,
     pub(super) offset: u64,
 }
 
-/// The last bytes of a sealed segment: what start-up needs to know of it without reading it.
+/// The last bytes of a sealed segment. It holds the segment's index, so that recovery need not read the frames.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Footer {
     pub(super) sequence: u64,
     pub(super) salt: u32,
-    /// The lowest index the segment decides about; earlier segments hold nothing at or above it.
+    /// The lowest index that this segment appended or truncated. Entries from there on in earlier segments are
+    /// obsolete.
     pub(super) first: u64,
     /// One above the last entry when the segment was sealed.
     pub(super) next: u64,
-    /// Term of the last entry, wherever it lies; 0 where there is none.
+    /// The term of the log's last entry, which may be in an earlier segment; 0 if there is none.
     pub(super) last_term: u64,
     /// Offset where the frames end.
     pub(super) end: u64,
@@ -143,7 +143,7 @@ pub(super) struct Footer {
     pub(super) points: Vec<Point>,
 }
 
-/// Bytes of a footer with so many terms and points.
+/// The size of a footer with these numbers of terms and points.
 pub(super) fn footer_bytes(terms: usize, points: usize) -> u64 {
     (FOOTER_HEAD_BYTES + (terms + points) * PAIR_BYTES + FOOTER_TAIL_BYTES) as u64
 }
@@ -171,7 +171,8 @@ impl Footer {
         out
     }
 
-    /// The footer's whole length by the file's last bytes, `None` where they end no footer of this life.
+    /// The footer's size according to the file's last bytes, or `None` if they aren't the end of a footer with this
+    /// salt.
     pub(super) fn announced_bytes(tail: &[u8], salt: u32, file_bytes: u64) -> Option<u64> {
         let bytes = u64::from(u32_at(tail, 0));
         let fits = bytes >= footer_bytes(0, 0) && bytes + HEADER_BYTES as u64 <= file_bytes;
@@ -213,18 +214,18 @@ pub(super) struct Segment {
 }
 
 impl Segment {
-    /// The file's length: frames and footer stay within.
+    /// The file's length, which includes the space for the footer.
     pub(super) fn bytes(&self) -> u64 {
         self.header.bytes
     }
 }
 
-/// The name of the segment with this sequence. Names sort as sequences do.
+/// The file name for a sequence number. Names sort in the order of the numbers.
 pub(super) fn file_name(sequence: u64) -> String {
     format!("{sequence:020}.wal")
 }
 
-/// The sequence that a file's name tells, `None` for other files.
+/// The sequence number in a file name, or `None` if it isn't a segment's name.
 pub(super) fn sequence_of(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".wal")?;
     (digits.len() == 20 && digits.bytes().all(|byte| byte.is_ascii_digit())).then(|| digits.parse().ok())?

@@ -1,11 +1,11 @@
-//! Segments made ready ahead of use, and segments that are no longer needed.
+//! Segment pool: preallocates the next segment file, and recycles or deletes retired ones.
 //!
-//! Filling 64 MiB with zeros takes longer than anybody should wait for an append, so it's done by a thread of its own,
-//! one segment ahead. A retired segment spares the zeros: its blocks are written already, and the salt of its next life
-//! makes what lies in it meaningless.
+//! Filling 64 MiB with zeros takes too long for an append to wait for, so a background thread stays one segment ahead.
+//! Recycling a retired segment avoids the zeros: its blocks are already allocated, and the new salt invalidates its old
+//! frames.
 //!
-//! A full disk shows here and nowhere else: what is written to the log goes into blocks that are there. A segment that
-//! can't be made holds nothing yet, so its file is removed, and another is tried later.
+//! This is the only place where the log meets a full disk, because appends go to blocks that are already allocated. A
+//! segment that couldn't be allocated holds no data, so its file is removed and the allocation is retried later.
 
 use std::{
     collections::VecDeque,
@@ -26,7 +26,7 @@ use super::{
 };
 use crate::disk::{Call, Disk, DiskError, File, Mode};
 
-/// A file that bears the name of the next segment, is synced, as is its name, and has no header of that segment.
+/// A file that is ready to become the next segment. It and its name are synced, but it has no current header yet.
 pub(super) struct Spare {
     pub(super) file: Arc<dyn File>,
     pub(super) sequence: u64,
@@ -47,16 +47,16 @@ pub(super) struct SegmentPool {
     segment_bytes_max: u64,
     /// Segments with a lower sequence are deleted instead of recycled.
     recycles_from: AtomicU64,
-    /// The last try to make a segment found no room for it.
+    /// Whether the last attempt to allocate a segment failed for lack of space.
     is_out_of_space: AtomicBool,
-    /// Whether what was written is to be gone with its segment.
+    /// Whether retired segments are zeroed and deleted instead of recycled.
     erases: AtomicBool,
     ready: Mutex<Ready>,
     retired: Mutex<VecDeque<Arc<Segment>>>,
-    /// Something is to be done, or the end has come.
+    /// Whether the background thread has work to do, or should stop.
     due: Mutex<Due>,
     wake: Condvar,
-    /// The same for those who wait without a thread.
+    /// The equivalent of `wake` for an asynchronous task.
     pub(super) wake_task: Notify,
 }
 
@@ -67,7 +67,7 @@ struct Due {
 }
 
 impl SegmentPool {
-    /// `sequence` is that of the next segment, which `spare` is ready for, where there is one.
+    /// `sequence` is the next segment's number. `spare` is a file that is already prepared for it, if there is one.
     pub(super) fn new(disk: Arc<dyn Disk>, dir: &Path, options: &Options, sequence: u64, spare: Option<Spare>) -> Self {
         debug_assert!(spare.as_ref().is_none_or(|spare| spare.sequence == sequence));
         Self {
@@ -95,13 +95,13 @@ impl SegmentPool {
         self.segment_bytes.fetch_max((2 * bytes).min(self.segment_bytes_max), Ordering::Relaxed);
     }
 
-    /// Whether the last try to make a segment found no room for it.
+    /// Whether the last attempt to allocate a segment failed for lack of space.
     pub(super) fn is_out_of_space(&self) -> bool {
         self.is_out_of_space.load(Ordering::Acquire)
     }
 
-    /// The next segment's file, of at least so many bytes. Waits for the one being made, or makes it. `None` where the disk
-    /// has no room for it at the moment.
+    /// Takes the next segment's file, with at least `bytes_min` bytes. Waits for an allocation in progress, or
+    /// allocates the file itself. Returns `None` if the disk has no space for it.
     pub(super) fn take(&self, bytes_min: u64) -> Result<Option<Spare>, DiskError> {
         let mut ready = self.ready.lock();
         let spare = match ready.spare.take() {
@@ -123,13 +123,13 @@ impl SegmentPool {
         Ok(spare)
     }
 
-    /// The same, where it can't be waited for.
+    /// Like [`Self::take`], but a full disk is an error.
     pub(super) fn take_now(&self, bytes_min: u64) -> Result<Spare, DiskError> {
         let full = || DiskError::new(Call::ZeroFill, &self.dir, std::io::ErrorKind::StorageFull.into());
         self.take(bytes_min)?.ok_or_else(full)
     }
 
-    /// Segments that nothing needs any more, the oldest first.
+    /// Hands over fully purged segments, oldest first, to be recycled or deleted.
     pub(super) fn retire(&self, segments: Vec<Arc<Segment>>) {
         if !segments.is_empty() {
             self.retired.lock().extend(segments);
@@ -137,7 +137,7 @@ impl SegmentPool {
         }
     }
 
-    /// Makes the next segment ready and removes what is more than enough.
+    /// Preallocates the next segment, and deletes surplus retired segments.
     pub(super) fn fill(&self) -> Result<(), DiskError> {
         let mut has_removed = false;
         // Removing many segments takes seconds, during which the writer may need another spare.
@@ -180,8 +180,8 @@ impl SegmentPool {
         Ok(())
     }
 
-    /// Nothing of what was written in segments that are no longer needed stays: neither in those that wait to be used again, nor
-    /// in the next one.
+    /// Zeroes and deletes all retired segments, including one that was recycled as the spare. Segments that are retired
+    /// later are erased too.
     pub(super) fn erase(&self) -> Result<(), DiskError> {
         self.erases.store(true, Ordering::Release);
         let mut ready = self.ready.lock();
@@ -193,12 +193,12 @@ impl SegmentPool {
         self.fill()
     }
 
-    /// From now on segments are used again as they are.
+    /// Ends [`Self::erase`]: retired segments are recycled again.
     pub(super) fn reuse(&self) {
         self.erases.store(false, Ordering::Release);
     }
 
-    /// Removes a segment. A reader may still hold the file: then it keeps its bytes, and only its name goes.
+    /// Deletes a segment, and zeroes it first in erase mode. If a reader still holds the file, it is only unlinked.
     fn discard(&self, segment: Arc<Segment>) -> Result<(), DiskError> {
         let path = segment.file.path().to_owned();
         if let Ok(segment) = Arc::try_unwrap(segment)
@@ -213,8 +213,8 @@ impl SegmentPool {
         self.or_lacking(sequence, self.make(sequence))
     }
 
-    /// Takes a segment for which there was no room for one that is to be tried later. What failed while names were made to
-    /// last is no such thing: other names may have gone with it.
+    /// Turns a full-disk error into `None`, so that the allocation is retried later. A failed directory sync stays an
+    /// error, because it may have lost other directory entries too.
     fn or_lacking(&self, sequence: u64, made: Result<Spare, DiskError>) -> Result<Option<Spare>, DiskError> {
         match made {
             Ok(spare) => {
@@ -236,7 +236,7 @@ impl SegmentPool {
 
     fn make(&self, sequence: u64) -> Result<Spare, DiskError> {
         let (path, bytes) = (self.dir.join(file_name(sequence)), self.segment_bytes());
-        // A reader may still hold the file: then it keeps its bytes, and only its name goes.
+        // A file that a reader still holds must keep its contents, so it is unlinked instead of recycled.
         let retired = self.pop_retired_if(|oldest, _| self.may_recycle(oldest));
         match retired.map(Arc::try_unwrap) {
             Some(Ok(segment)) if segment.bytes() == bytes => {
@@ -246,7 +246,7 @@ impl SegmentPool {
             Some(Err(shared)) => self.disk.remove(shared.file.path())?,
             None => {}
         }
-        // Found out before anything is written: what is left on the disk is not taken away from others meanwhile.
+        // Check first, so that an attempt that must fail doesn't take the last free space from other writers.
         if self.disk.free_bytes(&self.dir).is_ok_and(|free| free < bytes) {
             return Err(DiskError::new(Call::ZeroFill, &path, std::io::ErrorKind::StorageFull.into()));
         }
@@ -276,18 +276,18 @@ impl SegmentPool {
         self.wake_task.notify_one();
     }
 
-    /// There may be room by now.
+    /// Schedules another allocation attempt, since space may have been freed.
     pub(super) fn retry(&self) {
         self.due.lock().work = true;
     }
 
-    /// Whether there is something to do, which then counts as begun; `None` when the end has come.
+    /// Returns and clears the flag for pending work. Returns `None` once the pool is closed.
     pub(super) fn take_due(&self) -> Option<bool> {
         let mut due = self.due.lock();
         (!due.closed).then(|| std::mem::take(&mut due.work))
     }
 
-    /// Waits until there is something to do; false when the end has come.
+    /// Waits until there is work to do. Returns false once the pool is closed.
     pub(super) fn wait(&self) -> bool {
         let mut due = self.due.lock();
         while !due.work && !due.closed {
@@ -302,8 +302,8 @@ impl SegmentPool {
     }
 }
 
-/// Zeros in the place of everything. Where that takes room (a file system that copies on write) and there is none, removing the
-/// file has to do.
+/// Overwrites a file with zeros. On a copy-on-write file system that needs free space. If there is none, this only logs
+/// a warning, and the file is deleted as it is.
 fn overwrite(file: &dyn File, bytes: u64) -> Result<(), DiskError> {
     match file.zero_fill(0, bytes).and_then(|()| file.sync_data()) {
         Err(error) if error.is_full() => {
@@ -314,7 +314,7 @@ fn overwrite(file: &dyn File, bytes: u64) -> Result<(), DiskError> {
     }
 }
 
-/// The file of a spare, made larger.
+/// Extends a spare file with zeros.
 fn grown(spare: Spare, bytes: u64) -> Result<Spare, DiskError> {
     spare.file.zero_fill(spare.bytes, bytes)?;
     spare.file.sync_data()?;

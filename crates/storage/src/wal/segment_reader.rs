@@ -1,11 +1,11 @@
-//! Reads a segment's frames in order, a piece of the file at a time, and searches behind a hole.
+//! Buffered segment reader: reads frames in order, and searches for valid frames after an invalid one.
 
 use semel_core::limits::{WAL_READ_CHUNK_BYTES, WAL_SEARCHED_BYTES};
 
 use super::frame::{ALIGN, Frame, HEAD_BYTES, NoFrame, SALT_AT, announced_bytes, decode, frame_bytes, u32_at};
 use crate::disk::{DiskError, File, set_bytes};
 
-/// A window on a file that slides forward. Frames are borrowed from it.
+/// A sliding window over a file. Frames borrow from it.
 pub(super) struct SegmentReader<'f> {
     file: &'f dyn File,
     /// Nothing is read at or beyond this offset.
@@ -15,16 +15,16 @@ pub(super) struct SegmentReader<'f> {
     window_at: u64,
 }
 
-/// What lies behind a place where no frame is.
+/// What the rest of a segment contains, from the first offset without a valid frame.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) struct TailScan {
-    /// The largest `durable_upto` of the valid frames there.
+    /// The largest `durable_upto` of the valid frames found.
     pub(super) durable_upto: u64,
-    /// Valid frames there.
+    /// The number of valid frames found.
     pub(super) frames: u64,
-    /// Something carries this life's salt where a frame's salt would be, or did before it was damaged.
+    /// Whether the current salt was found at a frame's salt position, or the first frame is valid except for its salt.
     pub(super) salted: bool,
-    /// One behind the last byte that isn't zero, 0 where all are.
+    /// The offset after the last non-zero byte, or 0 if all are zero.
     pub(super) data_end: u64,
 }
 
@@ -33,19 +33,19 @@ impl<'f> SegmentReader<'f> {
         Self::with_chunk(file, limit, WAL_READ_CHUNK_BYTES)
     }
 
-    /// For reads that want little: begins with so many bytes at a time.
+    /// A reader with a smaller buffer, for short reads.
     pub(super) fn with_chunk(file: &'f dyn File, limit: u64, chunk_bytes: usize) -> Self {
         let chunk_bytes = chunk_bytes.clamp(HEAD_BYTES, WAL_READ_CHUNK_BYTES);
         Self { file, limit, chunk_bytes, window: Vec::new(), window_at: 0 }
     }
 
-    /// At least `bytes` bytes from `offset` on, fewer at the limit or the end of the file, more where they are at hand.
+    /// Returns the bytes from `offset` on: at least `bytes`, unless the limit or the end of the file comes first.
     pub(super) fn view(&mut self, offset: u64, bytes: usize) -> Result<&[u8], DiskError> {
         let wanted_end = self.limit.min(offset + bytes as u64);
         let window_end = self.window_at + self.window.len() as u64;
         if offset < self.window_at || wanted_end > window_end {
             let length = (self.limit.saturating_sub(offset) as usize).min(bytes.max(self.chunk_bytes));
-            // Where a read fails, the window is empty.
+            // Taking the buffer leaves the window empty if a read fails.
             let mut window = std::mem::take(&mut self.window);
             if window.len() < length {
                 window = vec![0; length];
@@ -91,12 +91,12 @@ impl<'f> SegmentReader<'f> {
         Ok(crc.finalize() == u32_at(frame, 0))
     }
 
-    /// Looks at every place behind the hole at `hole` where a frame could begin.
+    /// Searches every aligned offset from `hole`, where no valid frame is, to the limit.
     pub(super) fn scan_tail(&mut self, hole: u64, salt: u32) -> Result<TailScan, DiskError> {
         let mut behind = TailScan { salted: self.has_damaged_salt(hole, salt)?, ..TailScan::default() };
         let mut at = hole;
         while at < self.limit {
-            // A stretch that is looked through for the salt before any frame is tried.
+            // Search a chunk for the salt first, which is much cheaper than decoding at every offset.
             let stretch = self.view(at, HEAD_BYTES)?;
             let stretch = &stretch[..stretch.len().min(WAL_SEARCHED_BYTES)];
             let places = stretch.len().saturating_sub(HEAD_BYTES) / ALIGN as usize + 1;
@@ -104,12 +104,12 @@ impl<'f> SegmentReader<'f> {
             if looked == 0 {
                 break;
             }
-            // Zeros hold no salt, unless that is zero.
+            // Trailing zeros can't match the salt, unless the salt is zero.
             let salted = if salt == 0 { places } else { places.min(set_bytes(stretch).div_ceil(ALIGN as usize)) };
             let found = (0..salted)
                 .map(|place| place * ALIGN as usize)
                 .find(|place| stretch.len() >= place + HEAD_BYTES && u32_at(stretch, place + SALT_AT) == salt);
-            // Each byte is looked at once: what is behind a find is looked at again from there.
+            // Stop at the match. The next iteration continues after it, so each byte is examined once.
             let passed = found.map_or(looked, |found| found + ALIGN as usize).min(stretch.len());
             if let set @ 1.. = set_bytes(&stretch[..passed]) {
                 behind.data_end = behind.data_end.max(at + set as u64);
@@ -129,7 +129,8 @@ impl<'f> SegmentReader<'f> {
                     behind.durable_upto = behind.durable_upto.max(frame.durable_upto);
                     at = place + frame_bytes(frame.payload.len());
                 }
-                // Nothing is known of it but that a newer version wrote it: it counts as if it covered everything.
+                // A newer version wrote this frame, so its fields can't be interpreted. Assume that everything was
+                // synced.
                 Err(NoFrame::Kind(_)) => behind.durable_upto = u64::MAX,
                 Err(_) => {}
             }
@@ -149,7 +150,7 @@ mod tests {
     };
 
     #[test]
-    fn a_frame_behind_a_hole_is_found_wherever_a_stretch_ends() {
+    fn a_frame_after_a_hole_is_found_across_chunk_boundaries() {
         let (mut frame, salt, length) = (Vec::new(), 7, 3 * WAL_SEARCHED_BYTES as u64);
         Frame { kind: Kind::Entry, index: 1, term: 1, durable_upto: 99, payload: b"8 bytes." }.encode(salt, &mut frame);
         for at in (WAL_SEARCHED_BYTES - 2 * HEAD_BYTES..WAL_SEARCHED_BYTES + HEAD_BYTES).step_by(ALIGN as usize) {

@@ -1,4 +1,4 @@
-//! The log against a disk that fails on demand. `Rig` drives it without threads: what is told, and when, is exact.
+//! Tests of the log on a disk with fault injection. `Rig` drives it without threads, so the tests are deterministic.
 
 mod basics;
 mod cuts;
@@ -38,13 +38,13 @@ fn entries(range: std::ops::Range<u64>, term: u64) -> Vec<WalEntry> {
     range.map(|index| entry(index, term, 40)).collect()
 }
 
-/// What a `done` was told, `None` until it was.
+/// The result that a `done` callback received, or `None` if it hasn't been called.
 type Told = Arc<Mutex<Option<Result<(), WalError>>>>;
 
 fn told() -> (Told, impl FnOnce(Result<(), WalError>) + Send) {
     let told = Told::default();
     let done = told.clone();
-    (told, move |result| assert!(done.lock().replace(result).is_none(), "told twice"))
+    (told, move |result| assert!(done.lock().replace(result).is_none(), "the callback was called twice"))
 }
 
 /// A log without threads.
@@ -68,14 +68,14 @@ impl Rig {
     }
 
     fn new() -> Self {
-        Self::create(&FaultDisk::new(), SMALL).expect("a fresh disk takes a log")
+        Self::create(&FaultDisk::new(), SMALL).expect("a log can be created on an empty disk")
     }
 
-    /// The same disk opened again, without a crash.
+    /// Reopens the log on the same disk, without a crash.
     fn reopen(self) -> Self {
         let disk = self.disk.clone();
         drop(self);
-        Self::open(&disk, SMALL).expect("a sound log opens")
+        Self::open(&disk, SMALL).expect("an undamaged log opens")
     }
 
     fn wal(&self) -> &Wal {
@@ -86,7 +86,7 @@ impl Rig {
         self.recovered.as_ref().expect("the rig was opened")
     }
 
-    /// Steps until nothing is left to do but seal; says whether it still can. A disk that stays full is not waited for.
+    /// Steps the writer until its queue is empty, and returns the last step. Gives up if the disk stays full.
     fn settle(&mut self) -> Step {
         let mut waited = 0;
         loop {
@@ -101,7 +101,7 @@ impl Rig {
         }
     }
 
-    /// Settles and seals, as the writer's thread does when nothing comes.
+    /// Drains the queue and appends a seal frame, as an idle writer does.
     fn rest(&mut self) {
         self.settle();
         self.parts.writer.seal();
@@ -111,21 +111,21 @@ impl Rig {
         let (told, done) = told();
         self.wal().append(entries, done);
         self.settle();
-        told.lock().take().expect("a settled writer has told everyone")
+        told.lock().take().expect("an idle writer has called every callback")
     }
 
     fn vote(&mut self, vote: &str) -> Result<(), WalError> {
         let (told, done) = told();
         self.wal().save_vote_then(Bytes::copy_from_slice(vote.as_bytes()), done);
         self.settle();
-        told.lock().take().expect("a settled writer has told everyone")
+        told.lock().take().expect("an idle writer has called every callback")
     }
 
     fn truncate_after(&mut self, last_kept: Option<u64>) -> Result<(), WalError> {
         let (told, done) = told();
         self.wal().truncate_after(last_kept, done);
         self.settle();
-        told.lock().take().expect("a settled writer has told everyone")
+        told.lock().take().expect("an idle writer has called every callback")
     }
 
     fn purge(&mut self, index: u64, term: u64) -> Result<(), WalError> {
@@ -133,11 +133,11 @@ impl Rig {
         let payload = Bytes::from(format!("purged {index}"));
         self.wal().purge(Purged { index, term, payload }, done);
         self.settle();
-        told.lock().take().expect("a settled writer has told everyone")
+        told.lock().take().expect("an idle writer has called every callback")
     }
 
     fn all(&self) -> Vec<WalEntry> {
-        self.wal().read(self.wal().bounds(), usize::MAX).expect("a sound log reads")
+        self.wal().read(self.wal().bounds(), usize::MAX).expect("an undamaged log is readable")
     }
 
     /// Names of the segments, sorted.
@@ -146,7 +146,7 @@ impl Rig {
     }
 
     fn damage(&self) -> Vec<super::Damage> {
-        self.wal().scrub().filter_map(|step| step.expect("the disk reads").damage).collect()
+        self.wal().scrub().filter_map(|step| step.expect("the disk is readable").damage).collect()
     }
 }
 

@@ -1,4 +1,4 @@
-//! A stopped node's log, read to its last byte.
+//! Offline verification of a stopped node's whole log.
 
 use std::{path::Path, sync::Arc};
 
@@ -11,28 +11,28 @@ use super::{
 };
 use crate::disk::{Disk, Mode};
 
-/// What a whole log holds.
+/// A summary of a verified log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verified {
-    /// Whose log it is.
+    /// The node, cluster and disk that the log belongs to.
     pub identity: Identity,
     /// Segments in use.
     pub segments: u64,
-    /// Bytes of them that were read.
+    /// The number of bytes read.
     pub bytes: u64,
-    /// The first entry there is, if `first < next`.
+    /// The index of the first entry, if `first < next`.
     pub first: u64,
     /// One above the last entry.
     pub next: u64,
-    /// Where the newest segment's frames end, if a torn tail lies behind them: the next start copies it aside and cuts it.
+    /// The offset of a torn tail in the newest segment, if any. The next start copies it aside and removes it.
     pub torn_at: Option<u64>,
 }
 
 /// Reads every byte of the log in `dir` that was ever acknowledged. Changes nothing. The log must not be in use.
 ///
 /// # Errors
-/// [`WalError::Damaged`] with every damage found, where the start of a node would refuse it or a read of it would find it;
-/// [`WalError::NotCreated`] where there is no log; whatever the disk says.
+/// [`WalError::Damaged`] with the damage that opening or reading the log would find, [`WalError::NotCreated`] if there
+/// is no log, or a disk error.
 pub fn verify(disk: &dyn Disk, dir: &Path) -> Result<Verified, WalError> {
     let not_created = || WalError::NotCreated(dir.to_owned());
     let identity = recovery::identity(disk, dir)?.ok_or_else(not_created)?;

@@ -1,4 +1,4 @@
-//! A stopped node's log, read and left as it lies.
+//! Read-only access to a stopped node's log.
 
 use std::{ops::Range, path::Path};
 
@@ -13,15 +13,14 @@ use super::{
 };
 use crate::disk::{Disk, Mode};
 
-/// A log that nobody appends to. Nothing of it is written, moved or removed: a torn tail stays where it is and counts for
-/// nothing.
+/// A read-only log. No file is written, moved or removed. A torn tail is ignored and left in place.
 pub struct WalView {
     map: RwLock<Map>,
     recovered: Recovered,
 }
 
 impl WalView {
-    /// Looks at the log in `dir`. Its node must be stopped.
+    /// Opens the log in `dir`. Its node must be stopped.
     ///
     /// # Errors
     /// Those of [`Wal::open`](super::Wal::open).

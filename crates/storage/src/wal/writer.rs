@@ -1,7 +1,8 @@
-//! The one who writes. It takes all that waits, writes it once, syncs it once and tells everyone, in order.
+//! The log's single writer, with group commit: it writes and syncs all queued calls as one batch, and acknowledges them
+//! in order.
 //!
-//! Its steps need no thread, and no clock but to be measured: [`Writer::step`] does what there is to do and says what to wait for, so that a thread
-//! drives it in production and a task in the simulation.
+//! [`Writer::step`] does the pending work and returns what to wait for. It needs no thread, and reads the clock only
+//! for metrics, so a thread can drive it in production and a task in the simulation.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -32,19 +33,20 @@ use super::{
 /// What to wait for before the next [`Writer::step`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing: there may be more to do.
+    /// Don't wait: there may be more to do.
     Again,
-    /// A call, for at most [`WAL_SEAL_AFTER`](semel_core::limits::WAL_SEAL_AFTER); where none comes, [`Writer::seal`].
+    /// Wait for a call for up to [`WAL_SEAL_AFTER`](semel_core::limits::WAL_SEAL_AFTER). If none arrives, call
+    /// [`Writer::seal`].
     SealDue,
-    /// A call.
+    /// Wait for a call.
     Idle,
-    /// Room on the disk for the next segment, or a while.
+    /// Wait until the disk has space for the next segment, or retry after a delay.
     NoRoom,
-    /// Nothing any more: the log is closed or poisoned.
+    /// Stop: the log is closed or poisoned.
     Stopped,
 }
 
-/// What every segment repeats at its head, so that recycling the older ones loses none of it.
+/// The state that is repeated at the start of every segment, so that it survives the recycling of older ones (W6).
 #[derive(Default)]
 pub(super) struct CarriedOver {
     pub(super) vote: Option<Bytes>,
@@ -72,11 +74,11 @@ pub struct Writer {
     waiting: VecDeque<Request>,
     /// The call whose frames are being encoded.
     current: Option<Done>,
-    /// All frames of these calls are in `frames` or before.
+    /// Calls whose frames are all encoded. The next flush acknowledges them.
     finished: Vec<Done>,
     repeated: CarriedOver,
     seal_due: bool,
-    /// Terms and points that the segment's footer has, or will have at most once `frames` is written.
+    /// Upper bounds for the numbers of terms and points in the segment's footer, once `frames` is written.
     terms: usize,
     points: usize,
     last_term: u64,
@@ -84,7 +86,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Goes on in `segment` at `at`, up to where everything is synced.
+    /// Continues `segment` at the offset `at`, up to which it must be synced.
     pub(super) fn new(
         shared: Arc<Shared>,
         identity: Identity,
@@ -114,17 +116,17 @@ impl Writer {
         writer
     }
 
-    /// From now on its writes are counted here.
+    /// Sets the metrics that record its writes.
     pub(super) fn measure(&mut self, measured: Option<Measured>) {
         self.measured = measured;
     }
 
-    /// Writes, syncs and acknowledges what waits.
+    /// Writes, syncs and acknowledges the queued calls.
     pub fn step(&mut self) -> Step {
         if self.shared.failed().is_some() {
             return Step::Stopped;
         }
-        // What was held back for want of room goes before what came after it (W2).
+        // Calls that were held back for lack of disk space go before newer ones (W2).
         let closed = match self.waiting.is_empty() {
             true => self.shared.take(WAL_BATCH_BYTES_MAX as u64, &mut self.waiting),
             false => self.shared.is_closed(),
@@ -147,7 +149,8 @@ impl Writer {
         }
     }
 
-    /// Writes down that the last batch was acknowledged, so that a later hole in it can't pass for a torn tail.
+    /// Appends a seal frame, which proves that the last batch was synced. Damage to that batch then can't be mistaken
+    /// for a torn tail.
     pub fn seal(&mut self) -> Step {
         if !self.seal_due || self.shared.failed().is_some() {
             return Step::Idle;
@@ -158,7 +161,7 @@ impl Writer {
         self.settle(written, Step::Idle)
     }
 
-    /// Waits for a call without a thread.
+    /// Waits asynchronously for a call.
     pub async fn arrived(&self) {
         self.shared.arrived_task.notified().await;
     }
@@ -184,7 +187,7 @@ impl Writer {
         }
     }
 
-    /// [`Writer::run`] without a thread, for the log in this directory.
+    /// The asynchronous form of [`Writer::run`], for the log in `dir`.
     pub(super) async fn run_as_task(mut self, dir: &Path) {
         let shared = Arc::clone(&self.shared);
         loop {
@@ -213,7 +216,7 @@ impl Writer {
         }
     }
 
-    /// Poisons the log: nothing is written any more, and nobody who waits is told anything but this.
+    /// Poisons the log: nothing more is written, and every pending call fails (W4).
     fn fail(&mut self, error: WalError) {
         self.shared.fail(error);
         let error = self.shared.failed().unwrap_or(WalError::Closed);
@@ -223,7 +226,7 @@ impl Writer {
         }
     }
 
-    /// Answers whether all of it is written; what isn't found no room, and stays in front of what comes.
+    /// Returns whether all waiting calls were written. Those that found no disk space stay at the front of `waiting`.
     fn write_waiting(&mut self) -> Result<bool, WalError> {
         while let Some(Request { work, bytes, done }) = self.waiting.pop_front() {
             self.current = Some(done);
@@ -235,7 +238,7 @@ impl Writer {
                 return Ok(false);
             }
             self.finished.extend(self.current.take());
-            // What has come meanwhile shares the sync.
+            // Calls that have arrived in the meantime share this sync.
             if self.waiting.is_empty() && self.frames.len() < WAL_GATHERED_BYTES_MAX {
                 self.shared.take(WAL_GATHERED_BYTES_MAX as u64, &mut self.waiting);
             }
@@ -244,7 +247,7 @@ impl Writer {
         Ok(true)
     }
 
-    /// Answers what of it found no room.
+    /// Encodes one call. Returns the part of it for which the disk had no space.
     fn write_work(&mut self, work: Work) -> Result<Option<Work>, WalError> {
         match work {
             Work::Append(entries) => return self.write_entries(entries),
@@ -287,7 +290,7 @@ impl Writer {
             }
             Work::Roll => {
                 self.flush()?;
-                // Whoever asked looks whether there was room.
+                // A full disk is not an error here. The caller checks whether a new segment was started.
                 self.roll(0)?;
             }
             Work::Forget(node_id) => {
@@ -317,8 +320,8 @@ impl Writer {
         Ok(None)
     }
 
-    /// Makes sure that a frame of this payload fits the buffer and the segment, with a seal and the footer behind it.
-    /// Answers false where it would take the next segment, and the disk has no room for that.
+    /// Makes room for a frame with this payload in the buffer and in the segment, leaving space for a seal frame and
+    /// the footer. Returns false if that needs a new segment and the disk has no space for one.
     fn make_room(&mut self, payload: usize) -> Result<bool, WalError> {
         let bytes = frame_bytes(payload);
         let end = self.at + self.frames.len() as u64 + bytes + frame_bytes(0);
@@ -342,7 +345,7 @@ impl Writer {
         offset
     }
 
-    /// Writes and syncs the frames, publishes them to readers, and tells the calls that are finished.
+    /// Writes and syncs the frames, publishes them to readers, and acknowledges the finished calls.
     fn flush(&mut self) -> Result<(), WalError> {
         if !self.frames.is_empty() {
             let began = self.measured.is_some().then(Instant::now);
@@ -392,10 +395,11 @@ impl Writer {
         self.last_term = map.last_term();
     }
 
-    /// Seals the segment and goes on in the next one, where a frame of so many bytes fits; if there is room for one.
+    /// Seals the segment and starts the next, which will fit a frame of `bytes`. Returns false if the disk has no space
+    /// for it.
     fn roll(&mut self, bytes: u64) -> Result<bool, WalError> {
         let least = HEADER_BYTES as u64 + self.repeated.bytes() + bytes + frame_bytes(0) + footer_bytes(4, 4);
-        // First of all: a sealed segment without a next one could take no vote.
+        // Get the next file first. With a sealed segment and no successor, the log couldn't even save a vote.
         let Some(spare) = self.shared.pool.take(least)? else { return Ok(false) };
         let footer = self.shared.map.read().footer().encode();
         let old = &self.segment;
@@ -405,7 +409,8 @@ impl Writer {
         Ok(true)
     }
 
-    /// Begins the next segment. Its head is synced by itself, so that every later frame proves that it was there.
+    /// Starts the next segment. Its header and carried-over frames get their own sync, so any later frame proves them
+    /// durable.
     pub(super) fn begin(&mut self, spare: Spare) -> Result<(), WalError> {
         let (first_index, previous_term) = {
             let map = self.shared.map.read();
@@ -427,13 +432,13 @@ impl Writer {
 }
 
 impl Drop for Writer {
-    /// A writer that is gone writes nothing any more, however it went.
+    /// Fails all pending calls, also if the writer has panicked.
     fn drop(&mut self) {
         self.fail(WalError::Closed);
     }
 }
 
-/// Writes and syncs a segment's header and head.
+/// Writes and syncs a segment's header and carried-over frames.
 pub(super) fn begin_segment(
     spare: Spare,
     identity: Identity,
@@ -458,7 +463,7 @@ pub(super) fn begin_segment(
 }
 
 impl CarriedOver {
-    /// Bytes of the frames that repeat it.
+    /// The encoded size of the carried-over frames.
     pub(super) fn bytes(&self) -> u64 {
         let vote = self.vote.as_ref().map_or(0, |vote| frame_bytes(vote.len()));
         let purged = self.purged.as_ref().map_or(0, |purged| frame_bytes(purged.payload.len()));

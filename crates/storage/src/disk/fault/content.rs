@@ -1,5 +1,7 @@
-//! The bytes of a file in memory. Most of a log's segment is zeros, what is written is both live and durable, and every crash copies
-//! a disk: so zeros take no room, and what was written is held once, by all who have it.
+//! Sparse, copy-on-write file contents for the in-memory disk.
+//!
+//! Log segments are mostly zeros, each file has a cached and a durable version, and every simulated crash copies the
+//! disk. So zeros take no memory, and written bytes are shared between all copies.
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
@@ -9,7 +11,7 @@ use crate::disk::set_bytes;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Content {
-    /// By where they begin. None is empty, and none overlaps another; between them are zeros.
+    /// The stored ranges, by offset. They are not empty and don't overlap. The gaps between them are zeros.
     pieces: Arc<BTreeMap<usize, Bytes>>,
     len: usize,
 }
@@ -29,19 +31,19 @@ impl Content {
         self.len
     }
 
-    /// Cuts it, or adds zeros.
+    /// Truncates the contents, or extends them with zeros.
     pub(crate) fn resize(&mut self, len: usize) {
         self.clear(len, len.max(self.len));
         self.len = len;
     }
 
-    /// The bytes `from..to`, which it has.
+    /// The bytes `from..to`, which must be in range.
     pub(crate) fn part(&self, from: usize, to: usize) -> Self {
         let pieces = self.within(from, to).map(|(at, piece, range)| (at, piece.slice(range))).collect();
         Self { pieces: Arc::new(pieces), len: to - from }
     }
 
-    /// Fills `buf` from `offset` on, as far as there are bytes: how many.
+    /// Copies the bytes from `offset` on into `buf`, and returns how many there were.
     pub(crate) fn read(&self, buf: &mut [u8], offset: usize) -> usize {
         let count = buf.len().min(self.len.saturating_sub(offset));
         let mut filled = 0;
@@ -54,7 +56,7 @@ impl Content {
         count
     }
 
-    /// Writes `data` at `offset`, and grows as far as that takes.
+    /// Writes `data` at `offset`, extending the contents if necessary.
     pub(crate) fn put(&mut self, offset: usize, data: &Self) {
         if data.len == 0 {
             return;
@@ -70,7 +72,7 @@ impl Content {
         bytes
     }
 
-    /// The pieces that reach into `from..to`: how far behind `from`, and with which of their bytes.
+    /// The pieces that overlap `from..to`, each with the overlap's offset from `from` and its range within the piece.
     fn within(&self, from: usize, to: usize) -> impl Iterator<Item = (usize, &Bytes, Range<usize>)> {
         let first = self.pieces.range(..from).next_back().map_or(from, |(at, _)| *at);
         self.pieces.range(first..to).filter_map(move |(at, piece)| {
@@ -79,7 +81,7 @@ impl Content {
         })
     }
 
-    /// Zeros in `from..to`.
+    /// Sets `from..to` to zeros.
     fn clear(&mut self, from: usize, to: usize) {
         let pieces = Arc::make_mut(&mut self.pieces);
         for edge in [from, to] {
@@ -102,7 +104,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_plain_vector_to_whoever_looks(steps in vec((0..40_usize, vec(0..2_u8, 0..8)), 0..20)) {
+        fn it_behaves_like_a_vector_of_bytes(steps in vec((0..40_usize, vec(0..2_u8, 0..8)), 0..20)) {
             let (mut content, mut plain) = (Content::default(), Vec::new());
             for (at, data) in steps {
                 let before = (content.clone(), plain.clone());

@@ -1,4 +1,4 @@
-//! What the fault disk remembers: bytes and names, durable and not.
+//! The state of the in-memory disk: file contents and directory entries, both durable and unsynced.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,10 +9,10 @@ use std::{
 use super::{Crash, Failure, content::Content};
 use crate::disk::{Call, DiskError};
 
-/// Disks promise at most that a sector is written whole or not; this one doesn't always promise even that.
+/// Real disks write at most a sector atomically. This one sometimes tears even a sector.
 const SECTOR_BYTES: u64 = 512;
 
-/// The error that a planned failure answers.
+/// The error that a planned failure returns.
 pub(super) fn broken(call: Call, path: &Path, failure: Failure) -> DiskError {
     let errno = match failure {
         Failure::Enospc => rustix::io::Errno::NOSPC,
@@ -64,7 +64,7 @@ impl NameChange {
                 names.insert(path, inode);
             }
             Self::Rename { from, to, inode } => {
-                // Only where `from` still is this file: its name may be another file's by now.
+                // Remove `from` only if it still names this file. Another file may have taken the name since.
                 if names.get(&from) == Some(&inode) {
                     names.remove(&from);
                 }
@@ -88,7 +88,7 @@ pub(super) struct Plan {
 pub(super) enum Admission {
     Pass,
     Fail(Failure),
-    /// Until so many releases have been.
+    /// Blocks until the count of releases reaches `until`.
     Hang {
         until: u64,
     },
@@ -96,7 +96,7 @@ pub(super) enum Admission {
 
 #[derive(Debug, Default)]
 pub(super) struct State {
-    /// Raised by each crash; handles of an earlier life are dead.
+    /// Incremented by each crash. Handles that were opened under an earlier value fail.
     pub(super) life: u64,
     inodes: BTreeMap<u64, Inode>,
     live: BTreeMap<PathBuf, u64>,
@@ -151,11 +151,11 @@ impl State {
     }
 
     pub(super) fn inode(&self, inode: u64) -> &Inode {
-        self.inodes.get(&inode).expect("a handle of this life has an inode: they are dropped only by a crash")
+        self.inodes.get(&inode).expect("only a crash drops inodes, and it invalidates their handles")
     }
 
     fn inode_mut(&mut self, inode: u64) -> &mut Inode {
-        self.inodes.get_mut(&inode).expect("a handle of this life has an inode: they are dropped only by a crash")
+        self.inodes.get_mut(&inode).expect("only a crash drops inodes, and it invalidates their handles")
     }
 
     pub(super) fn find(&self, path: &Path) -> Result<u64, ErrorKind> {
@@ -233,7 +233,7 @@ impl State {
         Ok(inside.filter_map(|path| Some(path.file_name()?.to_str()?.to_owned())).collect())
     }
 
-    /// Durable at once, as all that is done to directories.
+    /// Durable at once, like every operation on a directory itself.
     pub(super) fn remove_dir_all(&mut self, dir: &Path) -> Result<(), ErrorKind> {
         if !self.dirs.contains(dir) {
             return Err(ErrorKind::NotFound);
@@ -296,7 +296,7 @@ impl State {
         inode.pending = doomed;
         for pending in covered {
             pending.change.apply(&mut inode.durable);
-            // What was doomed below it is overwritten for good: no crash brings it back.
+            // This write replaces the doomed bytes that it overlaps, so that no crash can bring them back.
             let doomed = std::mem::take(&mut inode.pending);
             inode.pending = doomed.into_iter().flat_map(|older| older.without(&pending)).collect();
         }
@@ -342,7 +342,7 @@ impl State {
         is_there
     }
 
-    /// Of a file with writes that are not synced, all stays.
+    /// Evicts cached bytes, unless the file has unsynced writes.
     pub(super) fn uncache(&mut self, inode: u64, upto: usize) {
         let Inode { durable, live, pending } = self.inode_mut(inode);
         if pending.is_empty() {
@@ -368,7 +368,7 @@ impl State {
     pub(super) fn become_like(&mut self, other: Self) {
         let (life, counts, fired, capacity) =
             (self.life + 1, std::mem::take(&mut self.counts), self.fired, self.capacity);
-        // Those that hang now go on counting themselves down.
+        // Keep these counters: calls that hang now will decrement `hanging` when they wake.
         let (hanging, releases) = (self.hanging, self.releases);
         *self = Self { life, counts, fired, capacity, hanging, releases, ..other };
     }
@@ -428,7 +428,7 @@ impl State {
 }
 
 impl Pending {
-    /// What's left of this write where a later one is durable.
+    /// The parts of this write that a later, durable write hasn't overwritten.
     fn without(self, later: &Self) -> Vec<Self> {
         let (Change::Write { offset, data }, Change::Write { offset: from, data: over }) =
             (&self.change, &later.change)
@@ -481,7 +481,8 @@ impl Change {
         }
     }
 
-    /// Cuts the write where sectors meet and keeps each piece or not; one piece in eight is itself cut at some byte.
+    /// Splits the write at sector boundaries and randomly keeps each piece. One piece in eight is also cut at a random
+    /// byte.
     fn tear(&self, draw: &mut Draw, bytes: &mut Content) {
         let Self::Write { offset, data } = self else {
             if draw.one_in(2) {
@@ -489,7 +490,8 @@ impl Change {
             }
             return;
         };
-        // Whole writes survive or vanish more often than chance would have it with many pieces.
+        // Bias the choice for each write. Otherwise a write of many pieces would almost never survive or vanish as a
+        // whole.
         let lean = draw.below(4);
         let mut at = 0;
         while at < data.len() {

@@ -41,7 +41,7 @@ fn bundles_made_by_libsodium_open() {
 }
 
 #[test]
-fn a_bundle_opens_only_unchanged_in_its_place_and_until_it_is_shredded() {
+fn a_bundle_decrypts_only_if_unchanged_unmoved_and_not_shredded() {
     let (own, id) = (cipher("acme"), identity("", "pay", UUID));
     let sealed_by = |cipher| seal(cipher, record(1), &id, b"prints", b"caller");
     let (sealed, other, null) = (sealed_by(&own).unwrap(), cipher("other"), Cipher::null());
@@ -80,7 +80,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_field_comes_back_exactly(
+    fn every_field_round_trips(
         principal in "[a-z]{0,128}",
         operation in "[!-~]{1,100}",
         key in "[ -~]{1,255}|[0-9a-fA]{8}(-[0-9a-f]{4}){3}[-0][0-9a-g]{12}",

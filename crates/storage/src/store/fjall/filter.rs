@@ -7,7 +7,7 @@ use bincode::{Decode, Encode};
 use semel_records::codec::keys::DEADLINES;
 use xxhash_rust::xxh3::xxh3_128;
 
-/// Fewer than one absent key in 1,000 passes.
+/// This gives a false positive rate below 1 in 1,000.
 const BITS_PER_KEY: usize = 18;
 const PARTITION_KEYS_MAX: usize = 1 << 18;
 /// A run has between half this many samples and this many.

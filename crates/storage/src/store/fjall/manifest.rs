@@ -27,7 +27,8 @@ pub(super) const ENCODING: Configuration<LittleEndian, Fixint> = bincode::config
 pub(super) struct RunInfo {
     pub id: u64,
     pub tier: u8,
-    /// The whole store of release 0.1.0: plain values and no filter file. It is always the oldest run.
+    /// Whether the run is a store of release 0.1.0, with plain values and no filter file. That is always the oldest
+    /// run.
     pub is_adopted: bool,
     /// See [`run::checksum`].
     pub checksum: u32,
@@ -76,8 +77,8 @@ pub(super) fn decode(bytes: &[u8]) -> Option<Vec<RunInfo>> {
     (encode(&runs) == bytes).then_some(runs)
 }
 
-/// Turns a store of release 0.1.0, one tree directly in `root`, into a run. After a crash midway the store is empty to
-/// both releases, and the node rebuilds it.
+/// Turns a store of release 0.1.0, one tree directly in `root`, into a run. After a crash midway, the store looks empty
+/// to both releases, and the node rebuilds it.
 fn adopt(root: &Path) -> io::Result<Vec<RunInfo>> {
     let current = match fs::read(root.join("current")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

@@ -37,10 +37,11 @@ const FILTER: &str = "filter";
 /// The highest feature level of release 0.1.0.
 const ADOPTED_LEVEL_MAX: u32 = 2;
 const BLOCK_BYTES: u32 = 8 << 10;
-/// Open tables of one run. A table has 64 MiB.
+/// The most table files that one run keeps open. A table has 64 MiB.
 const OPEN_FILES_MAX: usize = 64;
 
-/// A key with its value or its deletion. Deletions are ordinary values to the tree, whose reads would hide tombstones.
+/// A key with its value or its deletion. Deletions are stored as ordinary values, because the tree's reads would hide
+/// its own tombstones.
 pub(super) struct Entry {
     pub key: Slice,
     /// Empty for a deletion; otherwise the byte 1 and the value.
@@ -70,7 +71,7 @@ pub(super) struct Run {
     /// Size of its tables.
     pub bytes: u64,
     tree: AnyTree,
-    /// An adopted tree has its own filters.
+    /// `None` for a tree adopted from release 0.1.0, which has its own filters.
     filter: Option<Filter>,
 }
 
@@ -86,7 +87,8 @@ impl Run {
         };
         let filter = (!info.is_adopted).then(read_filter).transpose()?;
         let tree = config(&dir, cache).open()?;
-        // Started after the level rose, 0.1.0 may have applied newer entries by its old rules before it exited.
+        // If release 0.1.0 was started after the feature level rose, it may have applied newer entries by its old
+        // rules.
         if info.is_adopted
             && let Some(globals) = tree.get(StoreKey::Meta(META_GLOBALS.into()).encode(), SeqNo::MAX)?
         {
@@ -140,7 +142,7 @@ impl Run {
         Ok(self.tree.get(key, SeqNo::MAX)?.map(|stored| self.entry(key.into(), stored)))
     }
 
-    /// The iterator keeps the run, and so its files.
+    /// The entries in `range`. The iterator holds the run, which keeps its files from being deleted.
     pub(super) fn range(self: &Arc<Self>, range: &KeyRange) -> Entries {
         let start = if range.start().is_empty() { Bound::Unbounded } else { Bound::Included(range.start()) };
         let end = range.end().map_or(Bound::Unbounded, Bound::Excluded);
@@ -154,13 +156,14 @@ impl Run {
 
     /// Estimates how many of its bytes a full compaction would drop: deletions, and entries that `newer` runs replace.
     pub(super) fn garbage_bytes(&self, newer: &[Arc<Self>]) -> u64 {
-        // An adopted tree has no samples. Counting all of it has it rewritten.
+        // An adopted tree has no samples. Counting all of it as garbage gets it rewritten.
         let Some(Filter { samples, .. }) = &self.filter else { return self.bytes };
         let shares = samples.iter().map(|Sample { key, is_deletion }| {
             let probe = Probe::new(key);
             match filter::is_filtered(key) {
                 true => u64::from(*is_deletion || newer.iter().any(|run| run.may_contain(&probe))),
-                // Filters can't find the deleted entry, so the deletion counts for both.
+                // This key is in no filter, so the entry that a deletion hides can't be found. Count the deletion twice
+                // instead.
                 false => 2 * u64::from(*is_deletion),
             }
         });
@@ -176,7 +179,7 @@ fn config(dir: &Path, cache: &Arc<Cache>) -> Config {
         // Whole indexes of large tables would evict each other from the cache.
         .index_block_partitioning_policy(PinningPolicy::all(true))
         .filter_policy(FilterPolicy::all(FilterPolicyEntry::None))
-        // For an adopted tree.
+        // Only an adopted tree has filter blocks.
         .filter_block_pinning_policy(PinningPolicy::all(true))
 }
 
@@ -186,8 +189,8 @@ fn write_filter(dir: &Path, filter: &Filter) -> io::Result<()> {
     file.into_inner()?.sync_data()
 }
 
-/// CRC-32 of the files directly in `dir`: the filter and the tree's metadata. The tree checks its blocks but not its list
-/// of tables, where one wrong bit could make completed keys new again.
+/// CRC-32 of the files directly in `dir`: the filter and the tree's metadata. The tree checks its blocks but not its
+/// list of tables, where one wrong bit could lose completed keys and let them run again.
 pub(super) fn checksum(dir: &Path) -> io::Result<u32> {
     let mut crc = crc32fast::Hasher::new();
     for name in OsDisk.list(dir).map_err(io::Error::other)?.iter().filter(|name| !name.starts_with('.')) {

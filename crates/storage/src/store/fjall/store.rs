@@ -83,7 +83,7 @@ impl Store {
         })
     }
 
-    /// Ends the threads, aborting compactions. The next start deletes what they leave.
+    /// Stops the threads, aborting compactions. The next start deletes their partial output.
     pub(super) fn close(&self) {
         let _state = self.state.lock();
         self.is_closed.store(true, Ordering::Relaxed);
@@ -111,7 +111,7 @@ impl Store {
         state.failed.clone().map_or(Ok(()), Err)?;
         let run = MutexGuard::unlocked(&mut state, || self.write(tier, entries));
         let committed = run.and_then(|run| self.commit(&mut state, 0..0, run));
-        // Other errors are the source's.
+        // Any other error came from `entries`, and leaves the store usable.
         if let Err(error @ EngineError::Write { .. }) = &committed {
             self.fail(&mut state, error.clone());
         }
@@ -129,7 +129,7 @@ impl Store {
         done
     }
 
-    /// The body of a lane's thread.
+    /// The body of the compaction thread for one [`Lane`].
     pub(super) fn compact_until_closed(&self, lane: Lane) {
         let mut state = self.state.lock();
         while !self.is_closed() && state.failed.is_none() {
@@ -157,7 +157,7 @@ impl Store {
         }
     }
 
-    /// Goes file by file, so that shutdown doesn't wait for a large run.
+    /// Deletes a run file by file, so that shutdown doesn't wait for a large one.
     fn delete(&self, dir: &Path) -> io::Result<()> {
         let mut files = Vec::new();
         disk::walk(dir, &mut |path, _| files.push(path))?;
@@ -190,7 +190,7 @@ impl Store {
     }
 
     fn compact(&self, state: &mut MutexGuard<'_, State>, Plan { runs, tier }: Plan) -> Result<(), EngineError> {
-        // Nothing older is left for a deletion to hide.
+        // If the oldest run is an input, no older entry remains for a deletion to hide.
         let drops_deletions = runs.end == self.runs.load().len();
         let inputs = self.runs.load()[runs].to_vec();
         let request = state.full_request.take_if(|_| tier == tiers::BASE);
@@ -214,7 +214,7 @@ impl Store {
             .map(|entry| if self.is_closed() { Err(EngineError::Stopped { engine: NAME }) } else { entry })
             .filter(|entry| !(drops_deletions && entry.as_ref().is_ok_and(Entry::is_deletion)));
         let bytes = inputs.iter().map(|run| run.bytes).sum();
-        // Paced to end before its tier fills again.
+        // Pace the merge so that it ends before its tier fills again.
         BackgroundJob { bytes, passes: 1, within: bytes }
             .run_throttled(self.free_bytes(), || self.write(tier, &mut entries))
     }
@@ -227,7 +227,7 @@ impl Store {
         })
     }
 
-    /// Puts `run` in the place of the runs at `replaced`, first on disk and then for readers.
+    /// Replaces the runs at `replaced` with `run`, first on disk and then for readers.
     fn commit(&self, state: &mut State, replaced: Range<usize>, run: Run) -> Result<(), EngineError> {
         state.failed.clone().map_or(Ok(()), Err)?;
         let mut runs = Vec::clone(&self.runs.load());

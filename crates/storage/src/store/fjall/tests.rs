@@ -1,4 +1,4 @@
-//! What this engine does beyond the conformance suite: compaction, its files, and stores of release 0.1.0.
+//! Tests that are specific to this engine: compaction, its files, and stores of release 0.1.0.
 
 use std::{collections::BTreeMap, os::unix::fs::FileExt, path::PathBuf, time::Instant};
 
@@ -14,7 +14,7 @@ use semel_records::{
 use super::{manifest::RunInfo, *};
 use crate::store::engine::Row;
 
-/// A batch whose 64 keys lie among those of all others. Its value does not compress.
+/// A batch whose 64 keys interleave with those of all other batches. Its value does not compress.
 fn batch(number: usize, bytes: usize) -> Batch {
     let value: Bytes = (0..bytes / 64).map(|at| xxhash_rust::xxh3::xxh3_64(&at.to_le_bytes()) as u8).collect();
     let mut batch = Batch::new();
@@ -238,7 +238,7 @@ fn a_wrong_bit_in_any_byte_of_any_file_is_damage_or_changes_nothing() {
         crate::store::watched::caught(NAME, || {
             let store = Store::open(dir.path(), OsDisk.try_lock(&dir.path().join(LOCK)).map_err(not_opened)?);
             let runs = store.map_err(not_opened)?.runs.load_full();
-            // Each read is judged by itself, so that one that fails can't cover for a wrong one.
+            // Check each read separately, so that one that fails can't hide another that returns wrong data.
             let scanned = scan::live(&runs, &KeyRange::all()).collect::<Result<Vec<_>, _>>();
             Ok([
                 scanned.ok().map(|rows| rows == [("a".into(), "1".into())]),

@@ -1,9 +1,9 @@
-//! The compaction policy. Keys are random, so leveled compaction would rewrite each record many times. With tiers, a
-//! record is rewritten once per tier, and the whole store only when much of it is garbage.
+//! Size-tiered compaction policy. Keys are random, so leveled compaction would rewrite each record many times. With
+//! tiers, a record is rewritten once per tier, and the whole store only when much of it is garbage.
 
 use std::ops::Range;
 
-/// Runs of one tier that are merged into a run of the next.
+/// How many runs of one tier are merged into a run of the next.
 pub(super) const FAN_IN: usize = 12;
 /// The tier of a run that was loaded or fully compacted.
 pub(super) const BASE: u8 = u8::MAX;
@@ -13,7 +13,7 @@ const GARBAGE_BYTES_MIN: u64 = 1 << 20;
 
 const _: () = assert!(FAN_IN < semel_core::limits::FJALL_RUNS_MAX);
 
-/// Each lane has a thread, so that short compactions go on during a long one.
+/// A class of compactions with its own thread, so that short ones continue during a long one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lane {
     /// Tier 0: batches.
@@ -51,8 +51,8 @@ pub(super) fn fits(runs: &[Shape], free: u64) -> bool {
     free >= bytes(runs) + bytes(runs) / 2
 }
 
-/// The next compaction of `runs`, newest first, in this lane. `garbage` estimates what compacting the runs from an index
-/// on would drop.
+/// Chooses this lane's next compaction among `runs`, which are ordered newest first. `garbage(i)` estimates the bytes
+/// that compacting `runs[i..]` would drop.
 pub(super) fn plan(
     runs: &[Shape],
     lane: Lane,
@@ -76,7 +76,8 @@ pub(super) fn plan(
         end += group.len();
         let Shape { tier, is_busy, .. } = group[0];
         let is_due = group.len() >= FAN_IN && !is_busy && LANES[usize::from(tier).min(LANES.len() - 1)] == lane;
-        // Batches can't wait for space, and their flushes have checked for it.
+        // Tier 0 must be merged even if space is short, or writes would stall. Its flushes have already checked for
+        // space.
         (is_due && (tier == 0 || fits(group, free)))
             .then_some(Plan { runs: end - group.len()..end, tier: tier.saturating_add(1) })
     })

@@ -1,5 +1,8 @@
-//! What is due. Every entry asks, and on a node that is older than its windows nearly every entry finds a little. To begin a scan
-//! takes a search in each of the engine's runs, far longer than those few take: so its part of the deadline index is read ahead.
+//! Read-ahead for the deadline index.
+//!
+//! Every log entry asks which deadlines are due. Once a node has run for longer than its retention windows, nearly
+//! every entry finds a few. Starting a scan takes a seek in each of the engine's runs, which costs far more than
+//! reading those few. So the engine's part of the index is read ahead and buffered.
 
 use std::{collections::VecDeque, iter};
 
@@ -14,16 +17,16 @@ use crate::store::engine::KeyRange;
 
 type Place = (Time, RecordRef);
 
-/// How far the deadline index has been looked through. It differs between replicas, and what is found does not.
+/// A cursor into the deadline index. Its position differs between replicas, but the deadlines that it finds don't.
 pub(super) struct Frontier {
-    /// No entry stands before this time: those that the engine has there, a layer has removed.
+    /// No live entry is earlier than this. The engine may still have some, but a layer has removed them.
     pub from: Time,
-    /// The engine's next entries, in order, whatever the layers say of them.
+    /// The engine's next entries, in order, including any that a layer has changed or removed.
     ahead: VecDeque<(Place, Deadline)>,
     unread: Unread,
 }
 
-/// What of the engine's part is still to be read.
+/// Which of the engine's entries have not been read ahead: all, those after a key, or none.
 enum Unread {
     All,
     Behind(Place),
@@ -31,7 +34,7 @@ enum Unread {
 }
 
 impl Frontier {
-    /// With nothing read ahead.
+    /// A cursor at `from` with an empty buffer.
     pub(crate) fn at(from: Time) -> Self {
         Self { from, ahead: VecDeque::new(), unread: Unread::All }
     }
@@ -72,13 +75,15 @@ impl Frontier {
 }
 
 impl Overlay {
-    /// The first time at which something is due, unless that is later than `now`.
+    /// The earliest deadline, if it is due by `now`.
     pub fn due_by(&self, now: Time) -> Option<Time> {
         self.first_due(now, 1).pop().map(|(at, ..)| at)
     }
 
-    /// The entries of the deadline index up to `now`, oldest first, at most `max`. The next look begins at the time of the last of
-    /// `max`, else at `now`, so as not to step over all that was swept: whoever asks for several removes them.
+    /// Up to `max` deadlines that are due by `now`, oldest first.
+    ///
+    /// To avoid skipping the same tombstones again, the next call starts at the time of the last result, or at `now` if
+    /// there were fewer than `max`. So a caller that asks for several deadlines must remove them.
     pub(super) fn first_due(&self, now: Time, max: usize) -> Vec<(Time, RecordRef, Deadline)> {
         let mut frontier = self.frontier.lock();
         let from = frontier.from;
@@ -107,9 +112,9 @@ mod tests {
 
     use super::*;
 
-    /// Else one look would step over all removed leases that lie ahead, in search of an entry that is not due anyway.
+    /// Otherwise one call would skip the tombstones of all future leases, looking for an entry that isn't due anyway.
     #[test]
-    fn nothing_is_read_behind_a_place_that_is_not_due_yet() {
+    fn read_ahead_stops_at_a_key_that_is_not_due_yet() {
         let hash = KeyedHash([0; 16]);
         let record = RecordRef { tenant: Tenant::parse("acme").unwrap(), operation: hash, record: hash };
         let frontier = Frontier { unread: Unread::Behind((Time(10), record)), ..Frontier::at(Time(0)) };

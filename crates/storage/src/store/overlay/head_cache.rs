@@ -1,9 +1,11 @@
-//! What the last looks for heads have found. A claim is looked at before it is proposed and again when it is applied, a replay
-//! before its barrier and behind it, a record by all who wait for it: only the first look searches and decodes.
+//! A direct-mapped cache of decoded record heads.
 //!
-//! Each record has one place, which it shares with others (a direct-mapped cache): nothing has to be aged or swept.
-//! The last requests with many steps are kept apart. Judging one reads it again for each step, and decoding it each time
-//! would take quadratic time.
+//! The same head is often read several times in a row: a claim before it is proposed and when it is applied, a replay
+//! before and after its read barrier, and a record by everyone who waits for it. Only the first read has to search and
+//! decode. Each record maps to one slot, which it shares with others, so there is no eviction policy.
+//!
+//! The most recent *wide* heads, those of requests with many steps, are kept in a separate list. Evaluating such a
+//! request reads its head once for each step, and decoding it each time would take quadratic time.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -13,17 +15,17 @@ use semel_records::{
     data::{Head, RecordRef},
 };
 
-/// A head, or that there is none.
+/// A cached lookup. `None` means that the record doesn't exist.
 type Found = Option<Arc<Head>>;
 
-/// Empty until something is remembered.
+/// The slots are allocated on the first insertion.
 #[derive(Default)]
 pub(super) struct HeadCache {
     places: Vec<Option<(RecordRef, Found)>>,
     wide: VecDeque<(RecordRef, Arc<Head>)>,
 }
 
-/// A record's hash is keyed: any of its bits are as good as random ones.
+/// A record's slot. Its keyed hash is uniformly distributed, so any of its bits will do.
 fn place(record: &RecordRef) -> usize {
     u128::from_le_bytes(record.record.0) as usize % limits::OVERLAY_LOOKED_MAX
 }
@@ -37,7 +39,7 @@ impl HeadCache {
         (of == record).then(|| found.clone())
     }
 
-    /// Whether a head is worth remembering even while commands are applied.
+    /// Whether a head has so many steps that it is cached even while commands are applied.
     pub(crate) fn is_wide(found: &Found) -> bool {
         found.as_ref().is_some_and(|head| head.terms.all_steps().nth(limits::OVERLAY_WIDE_STEPS).is_some())
     }
@@ -54,7 +56,7 @@ impl HeadCache {
         }
     }
 
-    /// Its head changes.
+    /// Invalidates a record, because its head is changing.
     pub(crate) fn forget(&mut self, record: &RecordRef) {
         self.wide.retain(|(of, _)| of != record);
         if let Some(place) = self.places.get_mut(place(record)) {
@@ -70,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_that_share_a_place_are_not_taken_for_each_other() {
+    fn records_that_share_a_slot_are_not_confused() {
         let hash = KeyedHash([7; 16]);
         let [one, other] = ["one", "other"].map(|name| RecordRef {
             tenant: Tenant::parse(name).unwrap(),

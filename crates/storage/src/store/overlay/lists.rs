@@ -1,8 +1,9 @@
-//! The names of the entries in lists, which are heads under a fixed operation hash, such as the queue of calls.
+//! An in-memory index of lists, such as the queue of calls. A list's entries are stored as heads under a fixed
+//! operation hash.
 //!
-//! Lists are read from their start several times a second, and that is where the engine keeps all removed entries until
-//! it merges them away. So the names of the present ones are held in memory, about 35 bytes each. The quotas on open
-//! records bound their number.
+//! Lists are read from their start several times a second, and that is where the engine's tombstones pile up until a
+//! compaction. So the keys of the live entries are held in memory, at about 35 bytes each. The quotas on open records
+//! bound their number.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +28,7 @@ pub(super) const LISTS: &[KeyedHash] = &[QUEUE];
 pub(super) struct Lists(BTreeMap<(Tenant, KeyedHash), BTreeSet<KeyedHash>>);
 
 impl Lists {
-    /// Those that an engine holds.
+    /// Builds the index from an engine.
     pub(crate) fn read<'a>(engine: &dyn Engine, tenants: impl Iterator<Item = &'a Tenant>) -> Result<Self, StoreError> {
         let mut lists = Self::default();
         for (tenant, &list) in tenants.flat_map(|tenant| LISTS.iter().map(move |list| (tenant, list))) {
@@ -44,7 +45,7 @@ impl Lists {
         Ok(lists)
     }
 
-    /// Takes note of a head that was written or removed.
+    /// Updates the index for a head that was written or removed.
     #[inline]
     pub(crate) fn follow(&mut self, record: &RecordRef, is_present: bool) {
         if LISTS.contains(&record.operation) {
@@ -53,7 +54,7 @@ impl Lists {
         }
     }
 
-    /// The entries of a list behind `after`, in order.
+    /// The entries of a list after `after`, in order.
     pub(crate) fn entries<'a>(
         &'a self,
         tenant: &Tenant,

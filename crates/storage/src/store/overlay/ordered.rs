@@ -18,7 +18,7 @@ use crate::store::{
     layer::{SincePlace, ascending},
 };
 
-/// Both as one, in order; of a place that both have, the newer value.
+/// Merges two sorted iterators. If both have a key, the value from `newer` wins.
 pub(super) fn newest<Place: Ord, Value>(
     newer: impl Iterator<Item = (Place, Value)>,
     older: impl Iterator<Item = (Place, Value)>,
@@ -31,17 +31,18 @@ pub(super) fn newest<Place: Ord, Value>(
     })
 }
 
-/// A part of something that is read in order, and small enough to be read while nothing is applied.
+/// One bounded step of an ordered scan. It is small enough to be read under the lock that blocks the state machine.
 #[derive(Debug)]
 pub struct ScanChunk<Place, Value> {
-    /// In order. Where much was removed they are few or none, whatever may follow.
+    /// The results, in order. A chunk that skipped many tombstones may have few or none, even if more follow.
     pub found: Vec<(Place, Value)>,
-    /// Behind which the next one begins; none where this is the last.
+    /// The key after which the next chunk starts, or `None` if this is the last chunk.
     pub reached: Option<Place>,
 }
 
 impl<Place: Ord + Clone, Value> ScanChunk<Place, Value> {
-    /// Up to `max` (at least 1) of what the layers hold, and else the engine. Both ascend, and have no value where it was removed.
+    /// Merges the layers' changes with the engine's rows, up to `max` (at least 1) results. Both inputs are sorted, and
+    /// use `None` for a tombstone.
     pub(super) fn of(
         newer: impl Iterator<Item = (Place, Option<Value>)>,
         stored: impl Iterator<Item = (Place, Option<Value>)>,
@@ -62,7 +63,7 @@ impl<Place: Ord + Clone, Value> ScanChunk<Place, Value> {
 }
 
 impl Overlay {
-    /// Up to `max` heads of a tenant (of one operation of it) behind `after`, in the order of their keys.
+    /// Up to `max` heads of a tenant, or of one of its operations, in key order after `after`.
     pub fn scan_heads(
         &self,
         tenant: &Tenant,
@@ -92,13 +93,13 @@ impl Overlay {
         ScanChunk::of(newer, stored, max)
     }
 
-    /// The names of the entries that follow a place in a list such as the queue, in order. This reads only memory.
+    /// The keys that follow `place` in a list such as the queue, in order. This reads only memory.
     pub fn entries_after<'a>(&'a self, place: &RecordRef) -> impl Iterator<Item = RecordRef> + use<'a> {
         self.lists.entries(&place.tenant, place.operation, Some(place))
     }
 
-    /// Up to `max` records of a list of the since index behind `after`, oldest first, each with the position of the sweep
-    /// that wrote down its lapse.
+    /// Up to `max` records from one list of the since index, oldest first, after `after`. Each comes with the position
+    /// of the sweep that recorded the lapse of its lease.
     pub fn since(
         &self,
         tenant: &Tenant,

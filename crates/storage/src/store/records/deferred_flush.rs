@@ -1,7 +1,8 @@
-//! What becomes of flushes while the disk is full: they wait in memory, and an engine that has failed is replaced.
+//! Deferred flush: while the disk is full, changes stay in the overlay, and an engine that has failed is replaced.
 //!
-//! An engine's error is final (E4), and no engine says what it is worth after it has met a full disk. But it can be read
-//! still: so once there is room its rows are copied into a fresh one, which then takes what the overlay has kept.
+//! An engine's error is fatal (E4), and no engine guarantees that it can be written after a full disk. Such a *spent*
+//! engine can still be read, though. So once there is space, its rows are copied into a new engine, and the overlay is
+//! flushed to that.
 
 use std::{
     io,
@@ -17,11 +18,11 @@ use crate::{
     store::engine::{EngineError, EngineSnapshot},
 };
 
-/// Why no fresh engine took the place of a spent one.
+/// Why an engine couldn't be copied into a new one.
 pub(super) enum RewriteError {
-    /// The spent one can't be read: final. The next start builds it again.
+    /// The old engine can't be read. This is fatal, and the next start rebuilds it.
     Spent(StoreError),
-    /// The fresh one can't be written: it may be, once there is more room.
+    /// The new engine can't be written. A retry may succeed once there is more space.
     Fresh(StoreError),
 }
 
@@ -37,25 +38,25 @@ impl RewriteError {
     }
 }
 
-/// The room that there must be, and where an engine comes from that takes the place of a spent one.
+/// The free-space tracker, and the factory for the engine that replaces a failed one.
 pub(super) struct SpaceGuard {
     pub(super) space: Arc<Space>,
     engines: Arc<dyn OpenEngine>,
 }
 
 impl Records {
-    /// From now on flushes are put off while the disk has no room for them. Only the first call counts.
+    /// Enables deferring flushes while the disk has no space for them. Later calls are ignored.
     pub fn defer_flushes_when_full(&self, space: Arc<Space>, engines: Arc<dyn OpenEngine>) {
         let _ = self.space_guard.set(SpaceGuard { space, engines });
     }
 
-    /// Whether changes are kept in memory alone because the disk has no room.
+    /// Whether a flush is being deferred because the disk has no space.
     pub fn is_flush_deferred(&self) -> bool {
         self.is_flush_deferred.load(Ordering::Relaxed)
     }
 
-    /// Waits until the overlay takes more of what is decided. Not while the disk has no room for the store: then the overlay has
-    /// to take it all the same.
+    /// Waits until the overlay has room for more committed entries. Returns at once while flushes are deferred, because
+    /// committed entries must then be applied even beyond the memory limit.
     pub async fn wait_for_overlay_room(&self) {
         while !self.has_room() && !self.is_flush_deferred() {
             let look = Duration::from_millis(limits::SPACE_LOOK_MS);
@@ -63,9 +64,9 @@ impl Records {
         }
     }
 
-    /// Whether an error of this store came of a full disk: because it says so, or because the disk is full, or was since the
-    /// engine came into use. Engines don't always tell why they have stopped, and those that write in the background don't tell
-    /// when.
+    /// Whether a store error should be blamed on a full disk: because it says so, or because space is short or has been
+    /// since this engine was opened. Engines don't always report the cause, and those that write in the background
+    /// report late.
     pub fn is_disk_full_error(&self, error: &(dyn std::error::Error + 'static)) -> bool {
         let of_room =
             |of: &SpaceGuard| is_full(error) || of.space.look() || of.space.was_short() || self.is_flush_deferred();
@@ -82,10 +83,10 @@ impl Records {
         self.is_flush_deferred.store(false, Ordering::Relaxed);
     }
 
-    /// Flushes, if the disk has room.
+    /// Flushes, or defers the flush if the disk has no space.
     ///
     /// # Errors
-    /// When the engine can't be written for another reason: final.
+    /// If the engine can't be written for another reason, which is fatal.
     pub(super) fn flush_or_defer(&self) -> Result<(), StoreError> {
         let Some(of) = self.space_guard.get() else { return self.flush() };
         if !of.space.fits(self.room_to_flush()) {
@@ -95,7 +96,8 @@ impl Records {
         if self.is_spent.load(Ordering::Relaxed) {
             match self.renew(&*of.engines) {
                 Ok(()) => of.space.forget(),
-                // Where there is little room, building it again after a restart would fail too.
+                // An unreadable engine is fatal, unless space is short: rebuilding it after a restart would then fail
+                // too.
                 Err(RewriteError::Spent(error)) if !of.space.is_short() => return Err(error),
                 Err(RewriteError::Spent(error) | RewriteError::Fresh(error)) => {
                     tracing::warn!(%error, "could not rewrite the store yet; retrying");
@@ -121,7 +123,7 @@ impl Records {
         }
     }
 
-    /// Free bytes without which nothing is flushed.
+    /// The free space that a flush requires, in bytes.
     fn room_to_flush(&self) -> u64 {
         let inner = self.inner.read();
         let flushing = inner.overlay.flushing.as_ref().map_or(0, |layer| layer.bytes);
@@ -134,10 +136,10 @@ impl Records {
         }
     }
 
-    /// Notes that flushes are put off where the disk has no room for what there is to flush.
+    /// Checks that the disk has space for the unflushed changes, and defers the flush if it doesn't.
     ///
     /// # Errors
-    /// Where there is none.
+    /// [`StoreError::NoRoom`].
     pub(super) fn check_space(&self) -> Result<(), StoreError> {
         match self.space_guard.get() {
             Some(of) if !self.is_flushed() && !of.space.fits(self.room_to_flush()) => {
@@ -148,7 +150,7 @@ impl Records {
         }
     }
 
-    /// Has a fresh engine, with the rows of the spent one, take its place.
+    /// Copies the engine's rows into a new engine, and switches to that.
     pub(super) fn renew(&self, engines: &dyn OpenEngine) -> Result<(), RewriteError> {
         let _boundary = self.boundary.lock();
         let spent = Arc::clone(&self.inner.read().overlay.engine);

@@ -1,4 +1,4 @@
-//! A store that is written anew, so that nothing is left of what was written over.
+//! Rewriting and compacting the store, so that deleted and overwritten values leave the disk.
 
 use std::{
     io,
@@ -10,19 +10,20 @@ use tokio::sync::oneshot;
 use super::{OpenEngine, Records, StoreError, deferred_flush::RewriteError};
 
 impl Records {
-    /// Has a fresh engine take the place of the present one, with its rows and nothing else: engines keep what was deleted, and
-    /// what was written over, for a while. The present one's files go with its last reader.
+    /// Replaces the engine with a new one that has only the live rows, because engines keep deleted and overwritten
+    /// values for a while. The old files are deleted when their last reader ends.
     ///
     /// # Errors
-    /// When the disk has no room, or an engine can't be made, read or written; the present one is then as it was, but for a write that failed: final.
+    /// If the disk has no space, or an engine can't be created, read or written. The current engine is then unchanged,
+    /// unless flushing to it failed, which is fatal.
     pub fn rewrite(&self, engines: &dyn OpenEngine) -> Result<(), StoreError> {
         self.check_space()?;
         self.flush()?;
         self.renew(engines).map_err(RewriteError::into_error)
     }
 
-    /// Removes flushed deletions and overwritten values from the store's files. If that goes on in the background, returns
-    /// the receiver of [`Engine::compact`](crate::store::engine::Engine::compact).
+    /// Removes flushed deletions and overwritten values from the store's files. If that continues in the background,
+    /// returns the receiver of [`Engine::compact`](crate::store::engine::Engine::compact).
     ///
     /// # Errors
     /// The disk has no space for a second copy, or making it failed. The store is then unchanged.

@@ -1,4 +1,5 @@
-//! The overlay and the plain maps must hold the same state, whenever flushes, reopenings and installs happen.
+//! Model-based tests: the overlay must hold the same state as plain maps, whenever flushes, restarts and installs
+//! happen.
 
 mod due;
 mod lists;
@@ -35,7 +36,7 @@ use crate::{
 };
 
 fn record(n: u8) -> RecordRef {
-    // Of different lengths: their order is that of the keys in the engine, where the length stands first.
+    // The names differ in length on purpose. Engine keys start with the length, so "b" sorts before "aa" there.
     let tenant = Tenant::parse(if n.is_multiple_of(3) { "aa" } else { "b" }).unwrap();
     RecordRef { tenant, operation: KeyedHash([n % 2; 16]), record: KeyedHash([n; 16]) }
 }
@@ -59,7 +60,7 @@ fn owner(n: u8, fence: u64, action: OwnerAction) -> Logged {
     .into()
 }
 
-/// A step of the end of a record's tenant.
+/// A command that closes a record's tenant or, with `is_last`, destroys its keys.
 fn closing(n: u8, is_last: bool) -> Logged {
     let (tenant, actor, detail) = (record(n).tenant, sealed("operator"), sealed("why"));
     match is_last {
@@ -124,20 +125,20 @@ enum Step {
     Flush,
     Reopen,
     Install,
-    /// The disk has no room: engines fail, and write nothing any more.
+    /// The disk fills up. An engine that is written to then fails permanently.
     Full,
     Room,
 }
 
-/// An engine on a disk that may be full. One that has met that is spent.
+/// An engine on a disk that may be full. Once a write has failed, all later ones fail too.
 struct OnDisk {
     engine: MemoryEngine,
     is_full: Arc<AtomicBool>,
     is_spent: AtomicBool,
     is_unreadable: AtomicBool,
-    /// The free bytes that it asks for.
+    /// The free bytes that it requires for a write.
     room: u64,
-    /// Rows that were read, by scans and one by one.
+    /// The number of rows read, by scans and by lookups.
     rows_read: AtomicU64,
 }
 
@@ -214,7 +215,8 @@ impl OpenEngine for Engines {
     }
 }
 
-/// Where stores of a test live: below the reserve when full, but not so far that nothing is tried.
+/// The disk of a test's stores. When it is "full", free space is below the reserve, but high enough that flushes are
+/// tried.
 struct Place {
     disk: FaultDisk,
     engines: Arc<Engines>,
@@ -338,9 +340,9 @@ fn run(steps: Vec<Step>) {
     check(dump).unwrap();
 }
 
-/// A member may apply what is decided before its own log has it on the disk.
+/// A node may apply a committed entry before its own log has synced it.
 #[test]
-fn what_the_log_does_not_hold_durably_reaches_no_engine() {
+fn an_entry_is_not_flushed_before_the_log_has_synced_it() {
     let store = Records::open(Arc::new(MemoryEngine::new())).unwrap();
     let durable = Arc::new(AtomicU64::new(0));
     let seen = Arc::clone(&durable);
@@ -351,19 +353,20 @@ fn what_the_log_does_not_hold_durably_reaches_no_engine() {
     store.flush().unwrap();
     assert!(!store.is_flushed());
     assert_eq!(Records::open(engine(&store)).unwrap().mark(), Mark::default());
-    // A blank entry moves the mark alone: that counts too.
+    // A blank entry only advances the mark, and must wait for the log too.
     store.apply(mark(2), None);
     durable.store(2, Ordering::Relaxed);
-    assert_eq!(store.snapshot().unwrap().mark, mark(1), "a flush is written as of when it was begun");
+    assert_eq!(store.snapshot().unwrap().mark, mark(1), "a pending flush writes the state at which it began");
     assert_eq!(Records::open(engine(&store)).unwrap().mark(), mark(1));
     durable.store(3, Ordering::Relaxed);
     assert_eq!(store.snapshot().unwrap().mark, mark(2));
     assert!(store.is_flushed());
 }
 
-/// Some engines write in the background, meet the full disk there, and say so at the next write, when there is room again.
+/// An engine that writes in the background may hit a full disk there, and report it only later, when there is space
+/// again.
 #[test]
-fn an_engine_that_stopped_while_the_disk_was_full_is_replaced_however_late_it_says_so() {
+fn an_engine_that_reports_a_full_disk_late_is_still_replaced() {
     let place = Place::new();
     let first = Arc::new(OnDisk::new(&place.engines.is_full, 0));
     let store = place.store(first.clone());
@@ -374,24 +377,24 @@ fn an_engine_that_stopped_while_the_disk_was_full_is_replaced_however_late_it_sa
     first.is_spent.store(true, Ordering::Relaxed);
     place.set_full(false);
     store.flush_or_defer().unwrap();
-    assert!(store.is_flush_deferred(), "it has said that it stopped");
+    assert!(store.is_flush_deferred(), "the engine has reported its failure");
     store.flush_or_defer().unwrap();
     assert!(!store.is_flush_deferred() && store.is_flushed());
-    // The next one has met no full disk: what stops it is something else.
+    // The new engine has never seen a full disk, so its failure has another cause and is fatal.
     place.engines.is_full.store(true, Ordering::Relaxed);
     let mark = Mark { index: 2, term: 1, node: 1, membership: Bytes::from_static(b"members") };
     store.apply(mark, None);
     assert!(store.flush_or_defer().is_err());
 }
 
-/// sled can't be read any more once a write has failed: so nothing is tried without the room that the engine asks for.
+/// sled is unreadable after a failed write, so no write is tried without the free space that the engine asks for.
 #[test]
-fn an_engine_gets_the_room_that_it_asks_for_or_is_not_written() {
+fn no_flush_is_tried_without_the_space_that_the_engine_asks_for() {
     let place = Place::new();
     let engine = Arc::new(OnDisk::new(&place.engines.is_full, 10_000));
     let store = place.store(engine.clone());
     store.apply(Mark { index: 1, term: 1, node: 1, membership: Bytes::from_static(b"members") }, Some(&opening()));
-    // Above the reserve, and no write would succeed.
+    // Free space is above the reserve, but any write would fail.
     place.engines.is_full.store(true, Ordering::Relaxed);
     place.disk.set_capacity(Some(9_000));
     store.flush_or_defer().unwrap();
@@ -406,7 +409,7 @@ fn an_engine_gets_the_room_that_it_asks_for_or_is_not_written() {
 }
 
 #[test]
-fn a_spent_engine_that_can_not_be_read_is_the_end() {
+fn a_failed_engine_that_cannot_be_read_is_fatal() {
     let place = Place::new();
     let engine = Arc::new(OnDisk::new(&place.engines.is_full, 0));
     let store = place.store(engine.clone());
@@ -420,7 +423,7 @@ fn a_spent_engine_that_can_not_be_read_is_the_end() {
     assert!(store.flush_or_defer().is_err());
 }
 
-/// A claim of a record, as a process that begins at once sends it.
+/// A claim that isn't staged, so its effect may begin at once.
 fn claim_of(record: RecordRef, n: u8, lease_ms: Option<u32>) -> Logged {
     Command::Claim(
         Claim {
@@ -491,7 +494,7 @@ fn lists_merge_the_overlay_with_the_engine() {
 }
 
 #[test]
-fn a_removed_deadline_hides_the_engines_whatever_the_lengths_of_names() {
+fn a_removed_deadline_hides_the_stored_one_for_tenant_names_of_any_length() {
     let store = Records::open(Arc::new(MemoryEngine::new())).unwrap();
     let mut plain = MemoryState::default();
     let mut index = 0;
@@ -503,10 +506,10 @@ fn a_removed_deadline_hides_the_engines_whatever_the_lengths_of_names() {
     };
     let claim = |n: u8| claim_of(record(n), n, Some(1000));
     apply(1_000_000, opening().commands.iter().map(|command| (**command).clone()).collect());
-    // Of the tenants `aa` and `b`, due at one time: as texts they stand the other way round than as keys.
+    // The tenants `aa` and `b` have the same deadline. Their keys sort in the opposite order of their names.
     apply(1_000_001, vec![claim(0), claim(1)]);
     store.flush().unwrap();
-    // The opening took positions 1 to 4, the sweep 5: the first claim's fence is 6.
+    // The opening entry took positions 1 to 4 and the sweep took 5, so the first claim's fence is 6.
     apply(1_000_002, vec![owner(0, 6, OwnerAction::Complete(outcome(1)))]);
     apply(1_001_001, Vec::new());
     assert_eq!(store.due_by(Time(u64::MAX)), plain.due(Time(u64::MAX), 1).first().map(|due| due.0));
@@ -515,7 +518,7 @@ fn a_removed_deadline_hides_the_engines_whatever_the_lengths_of_names() {
     assert_eq!(rows(&*engine(&store)), dump);
 }
 
-/// More is due than one sweep takes: the next one begins where it ended, and not at what it removed.
+/// When more is due than one sweep handles, the next sweep resumes where it ended, without rereading removed entries.
 #[test]
 fn a_backlog_is_swept_at_a_cost_that_does_not_grow_with_what_was_swept() {
     const DUE: u8 = 60;
@@ -533,19 +536,19 @@ fn a_backlog_is_swept_at_a_cost_that_does_not_grow_with_what_was_swept() {
     }
     store.flush().unwrap();
     let before = engine.rows_read.load(Ordering::Relaxed);
-    // Each writes down two.
+    // Each sweep handles two deadlines.
     for _ in 0..DUE / 2 {
         assert!(store.due_by(Time(u64::MAX)).is_some_and(|due| due < Time(1_010_000)));
         apply(1_010_000, Vec::new());
     }
-    assert!(store.due_by(Time(u64::MAX)).is_none_or(|due| due > Time(1_010_000)), "all of it is written down");
+    assert!(store.due_by(Time(u64::MAX)).is_none_or(|due| due > Time(1_010_000)), "the whole backlog is swept");
     let read = engine.rows_read.load(Ordering::Relaxed) - before;
     assert!(read <= 6 * u64::from(DUE), "{read} rows were read to sweep {DUE}");
 }
 
-/// Whoever catches up applies faster than the store is written: memory must not take the difference.
+/// A node that catches up applies entries faster than it can flush them. Memory use must stay bounded.
 #[tokio::test]
-async fn what_is_decided_waits_for_the_store_unless_the_disk_is_full() {
+async fn committed_entries_wait_for_a_flush_unless_the_disk_is_full() {
     let place = Place::new();
     let store = place.store(place.engines.fresh().unwrap());
     let fill = |index: u64| {
@@ -565,7 +568,7 @@ async fn what_is_decided_waits_for_the_store_unless_the_disk_is_full() {
 }
 
 #[test]
-fn a_full_disk_puts_flushes_off_and_a_spent_engine_is_replaced() {
+fn a_full_disk_defers_flushes_and_a_failed_engine_is_replaced() {
     let place = Place::new();
     let store = place.store(place.engines.fresh().unwrap());
     let apply = |index: u64, entry: &Entry| {
@@ -573,12 +576,12 @@ fn a_full_disk_puts_flushes_off_and_a_spent_engine_is_replaced() {
     };
     apply(1, &opening());
     store.flush_or_defer().unwrap();
-    // So little is free that nothing is tried.
+    // So little is free that no write is tried.
     place.disk.set_capacity(Some(400));
     apply(2, &Entry { time: Time(2_000_000), commands: vec![Arc::new(claim_of(record(1), 1, Some(1000)))] });
     store.flush_or_defer().unwrap();
-    assert!(store.is_flush_deferred() && store.flush().is_ok(), "the engine has not met the full disk");
-    // It meets it, and what comes meanwhile is kept.
+    assert!(store.is_flush_deferred() && store.flush().is_ok(), "the engine was not written to, so it still works");
+    // A write fails on the full disk, and later changes stay in the overlay.
     place.set_full(true);
     for index in 3..6u64 {
         let claim = claim_of(record(index as u8), 1, Some(1000));

@@ -8,7 +8,7 @@ use semel_records::data::{Feature, Globals};
 
 use super::format::{self, Damage, FrameKind};
 
-/// Most of what remains after the fastest level is hashes.
+/// The fastest level. What it leaves is mostly hashes, which no level can compress.
 const ZSTD_LEVEL: i32 = 1;
 
 /// The format version of a snapshot file.

@@ -1,4 +1,4 @@
-//! The bytes of a snapshot file, and nothing else: no file is touched here. `FORMAT.md` beside the store draws them.
+//! Encoding and decoding of snapshot files, without I/O. The store's `FORMAT.md` has the layout.
 
 use bytes::{Buf, BufMut, Bytes};
 use semel_core::limits::{SNAPSHOT_FRAME_BYTES_MAX, SNAPSHOT_LOG_ID_BYTES_MAX, SNAPSHOT_MEMBERSHIP_BYTES_MAX};
@@ -11,9 +11,9 @@ pub const MAGIC: [u8; 8] = *b"semelsnp";
 pub const VERSION: u16 = 1;
 /// Bytes of the preamble: magic, version, zeros, CRC.
 pub const PREAMBLE_BYTES: usize = 16;
-/// Bytes in front of a frame's kind: length and CRC.
+/// The size of a frame's header: its length and CRC.
 pub const FRAME_HEAD_BYTES: usize = 8;
-/// Bytes in front of a row's key: the lengths of key and value.
+/// The size of a row's header: the lengths of its key and value.
 pub const ROW_HEAD_BYTES: usize = 6;
 /// Bytes of the footer's body.
 pub(super) const TOTALS_BYTES: usize = 3 * 8 + 4;
@@ -30,25 +30,25 @@ pub enum Damage {
     /// Bytes that must be zero are not.
     #[error("reserved bytes are not zero")]
     Reserved,
-    /// A length is beyond what a snapshot holds.
+    /// A length exceeds the format's limit.
     #[error("a length of {0} bytes is out of bounds")]
     Length(u64),
-    /// A checksum does not fit its bytes.
+    /// A checksum doesn't match.
     #[error("checksum mismatch")]
     Checksum,
-    /// A frame of another kind was to come here.
+    /// A frame of another kind was expected.
     #[error("unexpected frame of kind {0}")]
     Kind(u8),
-    /// The body of a frame does not divide into its fields.
+    /// A frame's body can't be parsed into its fields.
     #[error("the fields do not fit the frame")]
     Fields,
     /// Keys do not ascend.
     #[error("the keys are out of order")]
     Order,
-    /// The footer counts other rows, chunks or bytes than there are.
+    /// The footer's counts of rows, chunks or bytes don't match the file.
     #[error("the footer's totals do not match")]
     Count,
-    /// The checksum over the whole file does not fit.
+    /// The checksum over the whole file doesn't match.
     #[error("whole-file checksum mismatch")]
     Total,
     /// Bytes follow the footer.
@@ -56,15 +56,15 @@ pub enum Damage {
     Trailing,
 }
 
-/// What a frame holds. The numbers are on the disk.
+/// The type of a frame. The numbers are part of the file format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum FrameKind {
-    /// The meta: once, first.
+    /// The [`SnapshotMeta`]. It is the first frame.
     Header = 1,
-    /// A run of rows.
+    /// A chunk of rows.
     Rows = 2,
-    /// Counts and the total checksum: once, last.
+    /// The counts and the whole-file checksum. It is the last frame.
     Footer = 3,
 }
 
@@ -106,7 +106,8 @@ pub(super) fn preamble_of(encoding: Encoding) -> [u8; PREAMBLE_BYTES] {
     bytes
 }
 
-/// The version in a preamble. Only a preamble that checks has one: a flipped bit is damage and not another version.
+/// Parses the format version. The checksum is verified first, so that a flipped bit is reported as damage and not as a
+/// newer version.
 ///
 /// # Errors
 /// [`Damage`], when these are not the first bytes of a snapshot file.
@@ -126,7 +127,7 @@ pub fn parse_preamble(bytes: &[u8; PREAMBLE_BYTES]) -> Result<u16, Damage> {
     Ok(version)
 }
 
-/// Begins a frame in `out`, which is empty: its head, to be filled in by [`end_frame`], and its kind.
+/// Starts a frame in the empty buffer `out`: a blank header, which [`end_frame`] fills in, and the kind.
 pub fn begin_frame(out: &mut Vec<u8>, kind: FrameKind) {
     debug_assert!(out.is_empty(), "a frame is alone in its buffer");
     out.extend_from_slice(&[0; FRAME_HEAD_BYTES]);
@@ -141,7 +142,7 @@ pub fn end_frame(out: &mut [u8]) {
     out[4..8].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// The CRC covers the length: otherwise a flip there could only be told by where the next frame is not.
+/// The CRC covers the length too, so that a corrupt length is detected in its own frame and not in the next.
 fn frame_crc(len: &[u8; 4], content: &[u8]) -> u32 {
     let mut crc = crc32fast::Hasher::new();
     crc.update(len);
@@ -149,7 +150,8 @@ fn frame_crc(len: &[u8; 4], content: &[u8]) -> u32 {
     crc.finalize()
 }
 
-/// A frame's head: the length of its content, checked against the bound before anything is allocated for it, and its CRC.
+/// A frame's header: its CRC, and its content's length, which is checked against the limit before anything is
+/// allocated.
 #[derive(Clone, Copy, Debug)]
 pub struct FrameHead {
     len: [u8; 4],
@@ -157,7 +159,7 @@ pub struct FrameHead {
 }
 
 impl FrameHead {
-    /// Reads a head.
+    /// Parses a frame's header.
     ///
     /// # Errors
     /// [`Damage::Length`].
@@ -170,12 +172,12 @@ impl FrameHead {
         Ok(head)
     }
 
-    /// Bytes that follow the head: kind and body.
+    /// The number of bytes after the header: the kind and the body.
     pub fn content_bytes(self) -> usize {
         u32::from_le_bytes(self.len) as usize
     }
 
-    /// Checks the content that follows the head, and divides it into kind and body.
+    /// Verifies the content that follows the header, and splits it into kind and body.
     ///
     /// # Errors
     /// [`Damage::Checksum`] or [`Damage::Kind`].
@@ -250,7 +252,7 @@ pub fn take_row(body: &mut Bytes) -> Result<(Bytes, Bytes), Damage> {
         return Err(Damage::Fields);
     }
     let (key_len, value_len) = (body.get_u16_le() as usize, body.get_u32_le() as usize);
-    // Both are far below half of what a usize holds.
+    // The sum can't overflow: both lengths are far below half of `usize::MAX`.
     if key_len + value_len > body.len() {
         return Err(Damage::Fields);
     }

@@ -1,4 +1,4 @@
-//! Prints a snapshot file for a person: `semel inspect snapshot PATH`.
+//! A human-readable dump of a snapshot file, for `semel inspect snapshot PATH`.
 
 use std::{fmt, io, path::Path};
 
@@ -8,11 +8,11 @@ use crate::disk::Disk;
 /// Gives the line for a row from its key and its value, or `None` to leave it out.
 pub type FormatRow<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Option<String>;
 
-/// Writes the header, the rows and the totals of the file at `path` to `out`, a line each. The whole file is
-/// read and checked, rows left out too, and what checks is printed before the error.
+/// Writes the header, the rows and the totals of the file at `path` to `out`, one per line. The whole file is verified,
+/// including omitted rows. If it is damaged, the valid part is printed before the error is returned.
 ///
 /// # Errors
-/// The first thing in the file that does not check, or `out` takes no more.
+/// The first damage in the file, or a failed write to `out`.
 pub fn inspect(disk: &dyn Disk, path: &Path, out: &mut dyn io::Write, row: FormatRow<'_>) -> Result<(), SnapshotError> {
     let mut rows = SnapshotRows::open(disk, path)?;
     let meta = rows.meta().clone();

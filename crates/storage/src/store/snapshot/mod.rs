@@ -1,22 +1,22 @@
-//! Snapshot files: the state as of one log entry, whole, ordered and checked. With the log above them they are the durable
-//! truth, and whatever engine lies under the state machine is rebuilt from them.
+//! Snapshot files: the whole state as of one log entry, sorted and checksummed. Together with the log after that entry
+//! they are the source of truth, from which the storage engine is rebuilt.
 //!
-//! - [`mod@format`] is pure: bytes to and from header, rows and footer. `FORMAT.md` draws it.
-//! - [`read`] goes through a file from its first byte to its last and believes nothing it has not checked.
-//! - [`mod@write`] puts rows into a file.
-//! - [`store`] knows which files there are, which of them are good, and what the log may forget; it builds files
-//!   from an engine, receives them from a peer and loads them into an engine.
-//! - [`inspect`] prints one.
+//! - [`mod@format`] encodes and decodes the header, rows and footer, without I/O. `FORMAT.md` has the layout.
+//! - [`read`] reads a file sequentially and verifies every byte.
+//! - [`mod@write`] writes rows into a file.
+//! - [`store`] tracks which files exist and are valid, and so how far the log may be purged. It builds files from an
+//!   engine, receives them from a peer and loads them into an engine.
+//! - [`scrub`] rereads files to find latent corruption, and [`inspect`] prints one.
 //!
 //! # Invariants
 //!
-//! - S1. A file bears its name only after it was synced, read back to its last byte and found whole; the name is synced too
-//!   before anyone hears of it. What a crash leaves of an unfinished file has a temporary name and is deleted,
-//!   unless its transfer can be resumed.
-//! - S2. The log is purged only below the older of two such files ([`store::SnapshotStore::older_verified_index`]), so that
-//!   one of them may rot unseen.
-//! - S3. The last good file is never deleted, nor is a damaged one while there is no good one.
-//! - S4. Neither side ever holds more of the state in memory than one chunk and one row.
+//! - S1. A file gets its final name only after it has been synced, read back in full and verified. The name is synced
+//!   too before the file is used. An unfinished file has a temporary name, and is deleted after a crash unless its
+//!   transfer can be resumed.
+//! - S2. The log is purged only up to the older of two verified files ([`store::SnapshotStore::older_verified_index`]),
+//!   so that undetected corruption of one of them loses nothing.
+//! - S3. The last good file is never deleted, and neither is a damaged one while there is no good one.
+//! - S4. Neither writing nor reading holds more of the state in memory than one chunk and one row.
 
 mod compression;
 pub mod format;
@@ -37,12 +37,12 @@ use format::Damage;
 use super::engine::EngineError;
 use crate::disk::DiskError;
 
-/// What a snapshot is a snapshot of: the state as of one log entry, and whose.
+/// A snapshot's header: its cluster, and the last log entry that it includes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotMeta {
-    /// The lineage: drawn at init, kept by every restore.
+    /// The lineage id, which is generated at initialization and preserved by restores.
     pub lineage: [u8; 16],
-    /// The cluster: drawn at init and by every restore.
+    /// The cluster id, which is generated at initialization and again by every restore.
     pub cluster: [u8; 16],
     /// The index of the last log entry that is in the state.
     pub index: u64,
@@ -52,42 +52,43 @@ pub struct SnapshotMeta {
     pub position: u64,
     /// Cluster time as of the state, ms.
     pub cluster_time_ms: u64,
-    /// The identity of that entry in the consensus core's own encoding; opaque here.
+    /// That entry's log id in the Raft library's encoding. It is opaque here.
     pub log_id: Bytes,
-    /// The membership as of the state in the consensus core's own encoding; opaque here.
+    /// The membership at that entry in the Raft library's encoding. It is opaque here.
     pub membership: Bytes,
 }
 
-/// Whose snapshots these are.
+/// The cluster that a node's snapshots must belong to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotOwner {
     /// The lineage of the cluster.
     pub lineage: [u8; 16],
-    /// The cluster in its present incarnation.
+    /// The cluster id, which changes with every restore.
     pub cluster: [u8; 16],
 }
 
 /// Why a snapshot could not be written, read or received.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// The disk failed. Of a write or a sync: final, the node stops.
+    /// A disk error. A failed write or sync stops the node.
     #[error("a snapshot file could not be used")]
     Disk(#[from] DiskError),
     /// The engine whose state was to be written or loaded failed.
     #[error("the store failed during a snapshot")]
     Engine(#[from] EngineError),
-    /// The file is not what was once written.
+    /// The file is corrupt.
     #[error("{} is damaged at byte {offset}", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// Where the part begins that does not check.
+        /// The offset of the part that failed its check.
         offset: u64,
         /// What is wrong with it.
         #[source]
         damage: Damage,
     },
-    /// A newer release wrote this file. It is whole and may be the only truth there is: nothing is deleted, nothing started.
+    /// A newer release wrote this file. It may be the only copy of the state, so the node deletes nothing and doesn't
+    /// start.
     #[error("{} has format version {version}, which this release does not know", path.display())]
     UnknownVersion {
         /// The file.
@@ -95,13 +96,13 @@ pub enum SnapshotError {
         /// Its version.
         version: u16,
     },
-    /// The file is of another cluster, or of another incarnation of this one. Not damage: nothing is deleted.
+    /// The file belongs to another cluster, or to this one before a restore. It is not damaged, so nothing is deleted.
     #[error("{} belongs to another cluster", path.display())]
     Foreign {
         /// The file.
         path: PathBuf,
     },
-    /// A row, or a part of the meta, is larger than a snapshot holds.
+    /// A row or a header field exceeds the format's size limit.
     #[error("a snapshot's {what} has {bytes} bytes; the limit is {bytes_max}")]
     TooLarge {
         /// What is too large.
@@ -111,7 +112,7 @@ pub enum SnapshotError {
         /// The bound.
         bytes_max: u64,
     },
-    /// The engine's view handed its rows out of order.
+    /// The engine returned rows out of order.
     #[error("the rows of a snapshot must ascend strictly")]
     OutOfOrder,
     /// A piece from a peer is not the next one.
@@ -127,10 +128,10 @@ pub enum SnapshotError {
     WrongLength {
         /// The announced length.
         announced: u64,
-        /// What came.
+        /// The number of bytes received.
         got: u64,
     },
-    /// A snapshot to be loaded lacks the key that makes an engine whole.
+    /// The snapshot lacks the key that marks a loaded engine as complete.
     #[error("the snapshot lacks the key that marks a store as complete")]
     NotWhole,
     /// The report of an inspection could not be written.

@@ -1,4 +1,4 @@
-//! Reads a snapshot file: its rows, each byte checked on the way; or its bytes in pieces, to be sent to a peer.
+//! Snapshot file readers: one that verifies and yields the rows, and one that yields raw pieces for sending to a peer.
 
 use std::{path::Path, sync::Arc};
 
@@ -17,25 +17,26 @@ use crate::{
     store::engine::Row,
 };
 
-/// The rows of a file in key order. The end of this iterator without an error is the proof that the file is whole: the
-/// footer was there, fitted, and was the last thing in the file. It is read from the disk, and not left in the page cache.
+/// An iterator over a file's rows in key order. If it ends without an error, the file is intact: the footer matched and
+/// nothing followed it. The file is evicted from the page cache before and after reading, so the disk's copy is
+/// checked.
 pub struct SnapshotRows {
     file: Arc<dyn File>,
     bytes: u64,
     offset: u64,
     meta: SnapshotMeta,
     pub(super) encoding: Encoding,
-    /// What is left of the chunk being read, and where that chunk begins.
+    /// The unread rest of the current chunk, and that chunk's offset in the file.
     chunk: Bytes,
     chunk_offset: u64,
-    /// Where frames are read to: the same memory, once nobody holds a row of the last one.
+    /// The read buffer. Its memory is reused once no row of the previous frame is held.
     room: BytesMut,
     counted: Totals,
     crc: crc32fast::Hasher,
-    /// A copy, for that reason.
+    /// The previous key. It is a copy, so that it doesn't keep the read buffer from being reused.
     last_key: Option<Vec<u8>>,
     ended: bool,
-    /// What its progress is reported as.
+    /// The step under which progress is reported.
     purpose: Step,
 }
 
@@ -43,7 +44,7 @@ impl SnapshotRows {
     /// Opens the file at `path` and reads its header.
     ///
     /// # Errors
-    /// The disk's; [`SnapshotError::Damaged`]; [`SnapshotError::UnknownVersion`].
+    /// A disk error, [`SnapshotError::Damaged`] or [`SnapshotError::UnknownVersion`].
     pub fn open(disk: &dyn Disk, path: &Path) -> Result<Self, SnapshotError> {
         Self::of(disk.open(path, Mode::Read)?)
     }
@@ -104,7 +105,7 @@ impl SnapshotRows {
         Self { purpose: Step::Verifying, ..self }
     }
 
-    /// What the file is a snapshot of.
+    /// The file's header.
     pub fn meta(&self) -> &SnapshotMeta {
         &self.meta
     }
@@ -122,17 +123,17 @@ impl SnapshotRows {
         totals.map_or(self.bytes, |totals| totals.row_bytes.max(self.bytes))
     }
 
-    /// Where the frame begins that was read last.
+    /// The offset of the frame that was read last.
     pub fn chunk_offset(&self) -> u64 {
         self.chunk_offset
     }
 
-    /// How far the file is read, bytes.
+    /// The number of bytes read so far.
     pub fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// What was read so far; after the last row, what the footer says too.
+    /// The counts of what has been read so far. After the last row, they equal the footer's.
     pub fn totals(&self) -> Totals {
         self.counted
     }
@@ -141,7 +142,7 @@ impl SnapshotRows {
         SnapshotError::damaged(self.file.path(), self.chunk_offset, damage)
     }
 
-    /// Reads the frame at the present offset: its head, its kind, and its content, the byte of the kind included.
+    /// Reads the next frame. Returns its header, its kind, and its content including the kind byte.
     fn frame(&mut self) -> Result<([u8; FRAME_HEAD_BYTES], FrameKind, Bytes), SnapshotError> {
         self.chunk_offset = self.offset;
         let rest = self.bytes - self.offset;
@@ -168,7 +169,7 @@ impl SnapshotRows {
         Ok((head, kind, content))
     }
 
-    /// Takes a frame into the checksum of the whole.
+    /// Adds a frame to the whole-file checksum.
     fn add(&mut self, head: [u8; FRAME_HEAD_BYTES], content: &[u8]) {
         self.crc.update(&head);
         self.crc.update(content);
@@ -189,7 +190,7 @@ impl SnapshotRows {
                         }
                     };
                     self.counted.chunks += 1;
-                    // A frame of no rows is never written, and would let a file be padded without end.
+                    // The writer never produces an empty frame, and accepting one would allow unlimited padding.
                     if self.chunk.is_empty() {
                         return Err(self.damaged(Damage::Fields));
                     }
@@ -237,7 +238,7 @@ impl Iterator for SnapshotRows {
     }
 }
 
-/// Reads a file to its end, for the proof alone. Returns its meta and its length.
+/// Reads a whole file only to verify it. Returns its header and its length.
 ///
 /// # Errors
 /// As [`SnapshotRows::open`], for any byte of the file.
@@ -249,7 +250,7 @@ pub fn verify(disk: &dyn Disk, path: &Path) -> Result<(SnapshotMeta, u64), Snaps
     Ok((rows.meta, rows.bytes))
 }
 
-/// The bytes of a file from its beginning, in pieces of a size fit for a message. Not checked here: the receiver does.
+/// A file's raw bytes in message-sized pieces. The receiver verifies them.
 pub struct SnapshotPieces {
     file: Arc<dyn File>,
     offset: u64,
@@ -257,10 +258,10 @@ pub struct SnapshotPieces {
 }
 
 impl SnapshotPieces {
-    /// Opens the file at `path`. It may be deleted while it is read: its bytes stay.
+    /// Opens the file at `path`. It stays readable even if it is deleted meanwhile.
     ///
     /// # Errors
-    /// The disk's.
+    /// A disk error.
     pub fn open(disk: &dyn Disk, path: &Path) -> Result<Self, SnapshotError> {
         let file = disk.open(path, Mode::Read)?;
         let bytes = file.len()?;
@@ -284,7 +285,7 @@ impl SnapshotPieces {
     /// The next piece; `None` at the end.
     ///
     /// # Errors
-    /// The disk's.
+    /// A disk error.
     pub fn next_piece(&mut self) -> Result<Option<Bytes>, SnapshotError> {
         let len = (self.bytes - self.offset).min(SNAPSHOT_PIECE_BYTES as u64) as usize;
         if len == 0 {

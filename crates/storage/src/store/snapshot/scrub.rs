@@ -1,4 +1,5 @@
-//! Reading snapshot files again, to find damage while it can be made good; and those of a stopped node, once.
+//! Data scrubbing for snapshot files: rereads them to find latent corruption while they can still be replaced. Also
+//! verifies a stopped node's files.
 
 use std::{
     collections::VecDeque,
@@ -26,13 +27,12 @@ pub enum Which {
     Unread,
 }
 
-/// One pass over the snapshot files there were when it began, in steps of about
-/// [`SCRUB_STEP_BYTES`].
-/// What it finds is noted in the [`SnapshotStore`]; at the end, bad files are deleted where there is a good one.
+/// One pass over the snapshot files that existed when it began, in steps of about [`SCRUB_STEP_BYTES`]. The results are
+/// recorded in the [`SnapshotStore`]. At the end, damaged files are deleted if there is a good one.
 pub struct SnapshotScrub {
     store: Arc<SnapshotStore>,
     left: VecDeque<Name>,
-    /// What is being read of the first of them.
+    /// The reader of the first remaining file.
     open: Option<SnapshotRows>,
 }
 
@@ -41,7 +41,7 @@ impl SnapshotScrub {
         Self { store, left, open: None }
     }
 
-    /// Reads on in the first file; `None` once it is read to its end.
+    /// Reads the next part of the first file, and returns its size. Returns `None` at the end of the file.
     fn read_on(&mut self, path: &Path) -> Result<Option<u64>, SnapshotError> {
         let before = self.open.as_ref().map_or(0, SnapshotRows::offset);
         let rows = match &mut self.open {
@@ -50,7 +50,7 @@ impl SnapshotScrub {
         };
         while let Some(row) = rows.next() {
             row?;
-            // The rows of a chunk lie in memory: only where the next is read does the file's offset move.
+            // Rows come from a chunk in memory, so the file offset advances only when the next chunk is read.
             if rows.offset() - before >= SCRUB_STEP_BYTES {
                 return Ok(Some(rows.offset() - before));
             }
@@ -70,7 +70,7 @@ impl Iterator for SnapshotScrub {
         let found = match self.read_on(&path) {
             Ok(Some(bytes)) => return Some(Ok(bytes)),
             Ok(None) => {
-                let rows = self.open.take().expect("what was read to its end is open");
+                let rows = self.open.take().expect("`read_on` has opened the file");
                 admitted(self.store.owner(), &path, Some(name.index), rows.meta().clone(), rows.bytes())
             }
             Err(error) => Err(error),
@@ -100,7 +100,7 @@ pub struct VerifiedFile {
 /// Reads every snapshot file in `dir` to its end, the newest first. Changes nothing.
 ///
 /// # Errors
-/// Where the directory can't be read; what is wrong with a file stands beside it.
+/// If the directory can't be read. A file's own error is returned in its [`VerifiedFile`].
 pub fn verify_files(disk: &dyn Disk, dir: &Path, owner: SnapshotOwner) -> Result<Vec<VerifiedFile>, SnapshotError> {
     let named = store::found(disk, dir)?.into_iter();
     let verified = named.map(|(index, path)| {

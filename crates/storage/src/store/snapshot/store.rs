@@ -1,10 +1,10 @@
-//! The snapshot files of a node: which there are, which are good, and what the log may forget.
+//! The node's set of snapshot files: which exist, which are verified, and so how far the log may be purged.
 //!
-//! A file's name is `snapshot-INDEX-SEQUENCE.semel`; the sequence tells files of one index apart and grows with every
-//! attempt, so that no two attempts share a name. A file without its final name has `.tmp` after it.
+//! A file is named `snapshot-INDEX-SEQUENCE.semel`. The sequence number grows with every attempt, so that no two
+//! attempts share a name, even at the same index. An unfinished file ends in `.tmp`.
 //!
-//! A file is good once this process has read it to its end: the files found at start are read when they are first needed or
-//! by [`SnapshotStore::verify_all`], and until then the log is not purged on their account.
+//! A file is *good* once this process has read and verified all of it. Files found at startup are verified when they
+//! are first needed or by [`SnapshotStore::verify_all`]. Until then, they don't allow the log to be purged.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,29 +32,29 @@ use crate::{
     },
 };
 
-/// A snapshot file that was found whole.
+/// A verified snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
-    /// What it is a snapshot of.
+    /// Its header.
     pub meta: SnapshotMeta,
-    /// Where it is.
+    /// Its path.
     pub path: PathBuf,
     /// Its length.
     pub bytes: u64,
 }
 
-/// What is known of a file.
+/// A file's verification status.
 #[derive(Clone, Debug)]
 pub enum Condition {
     /// Found at start and not read yet.
     Unchecked,
-    /// Read to its end and whole.
+    /// Read in full and intact.
     Good(Snapshot),
-    /// Not what was once written, or not readable.
+    /// Damaged or unreadable.
     Bad(SnapshotError),
 }
 
-/// Index and sequence: the order of age.
+/// A parsed file name. Names sort from oldest to newest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Name {
     pub(super) index: u64,
@@ -71,18 +71,18 @@ impl Name {
     fn parse(text: &str) -> Option<Self> {
         let (index, sequence) = text.strip_prefix("snapshot-")?.strip_suffix(".semel")?.split_once('-')?;
         let name = Self { index: index.parse().ok()?, sequence: sequence.parse().ok()? };
-        // Not every text that parses is one that is written: `+7` is a number too.
+        // Accept only the canonical spelling. For example, `+7` also parses as a number.
         (name.to_string() == text).then_some(name)
     }
 }
 
 const TEMPORARY: &str = ".tmp";
 
-/// The files in `dir` that bear a snapshot's name, the newest first, each with the index in its name. None of them was
-/// read, and nothing is changed. No directory holds none.
+/// Lists the files in `dir` that are named like snapshots, newest first, each with the index in its name. Reads and
+/// changes none of them. A missing directory gives an empty list.
 ///
 /// # Errors
-/// The disk's.
+/// A disk error.
 pub fn found(disk: &dyn Disk, dir: &Path) -> Result<Vec<(u64, PathBuf)>, SnapshotError> {
     let names = match disk.list(dir) {
         Err(error) if error.is_not_found() => Vec::new(),
@@ -93,13 +93,13 @@ pub fn found(disk: &dyn Disk, dir: &Path) -> Result<Vec<(u64, PathBuf)>, Snapsho
     Ok(names.into_iter().map(|name| (name.index, dir.join(name.to_string()))).collect())
 }
 
-/// The snapshot files in one directory. All methods block on the disk; call them where that is allowed.
+/// The snapshot files in one directory. Its methods block on the disk, so don't call them from an async task.
 pub struct SnapshotStore {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     owner: SnapshotOwner,
     local_keys: BTreeSet<Bytes>,
-    /// Held by whoever reads files to find out what they are worth, for as long as that takes.
+    /// Held while files are being verified.
     checking: Mutex<()>,
     files: Mutex<Files>,
 }
@@ -107,7 +107,7 @@ pub struct SnapshotStore {
 struct Files {
     known: BTreeMap<Name, Condition>,
     next_sequence: u64,
-    /// A file was found bad, and none was written since.
+    /// Whether a file was found bad and no new one has been written since.
     is_one_lost: bool,
     newest_bytes: u64,
 }
@@ -123,12 +123,11 @@ impl Files {
 }
 
 impl SnapshotStore {
-    /// Opens the directory `dir`, which is created where it is missing, and deletes what unfinished attempts have left.
-    /// Files of anyone but `owner` are refused. `local_keys` are the keys that never leave this node: they are in no
-    /// snapshot.
+    /// Opens or creates the directory `dir`, and deletes the leftovers of unfinished attempts. Files that don't belong
+    /// to `owner` are refused. `local_keys` are node-local keys, which are left out of every snapshot.
     ///
     /// # Errors
-    /// The disk's.
+    /// A disk error.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: impl Into<PathBuf>,
@@ -166,10 +165,10 @@ impl SnapshotStore {
         self.dir.join(name.to_string())
     }
 
-    /// The newest good file. Files that were not read yet are read until one is found good, the newest first.
+    /// The newest good file. Verifies unchecked files, newest first, until it finds one.
     ///
     /// # Errors
-    /// [`SnapshotError::UnknownVersion`], [`SnapshotError::Foreign`]; a damaged or unreadable file is passed over.
+    /// [`SnapshotError::UnknownVersion`] or [`SnapshotError::Foreign`]. A damaged or unreadable file is skipped.
     pub fn newest_verified(&self) -> Result<Option<Snapshot>, SnapshotError> {
         let checking = self.checking.lock();
         let names: Vec<Name> = self.files.lock().known.keys().rev().copied().collect();
@@ -185,9 +184,12 @@ impl SnapshotStore {
         Ok(None)
     }
 
-    /// The same for a state that is `applied` so far. A file that reaches no farther gives that state nothing, and is taken at its
-    /// header's word until the scrub has read it: else a start would take as long as reading all records does. The log is not purged
-    /// on its account, and whoever is sent it verifies it.
+    /// Like [`SnapshotStore::newest_verified`], but reads only the header if the state is already `applied` up to the
+    /// file's index.
+    ///
+    /// Such a file isn't needed to rebuild the state, and verifying it would make startup as slow as reading all
+    /// records. The scrub verifies it later. Until then it doesn't allow the log to be purged, and a peer that receives
+    /// it verifies it.
     ///
     /// # Errors
     /// Those of [`SnapshotStore::newest_verified`].
@@ -211,15 +213,17 @@ impl SnapshotStore {
         self.newest_verified()
     }
 
-    /// The length of the file that was last written or told as the newest; 0 before. Reads nothing.
+    /// The length of the file that was last written or returned as the newest, or 0 if there was none. Does no I/O.
     pub fn newest_bytes(&self) -> u64 {
         self.files.lock().newest_bytes
     }
 
-    /// Reads every file that was not read yet. Then [`SnapshotStore::older_verified_index`] counts all that is good.
+    /// Verifies every unchecked file, so that [`SnapshotStore::older_verified_index`] takes all good files into
+    /// account.
     ///
     /// # Errors
-    /// [`SnapshotError::UnknownVersion`], [`SnapshotError::Foreign`]; what is wrong with damaged and unreadable files is in [`SnapshotStore::list`].
+    /// [`SnapshotError::UnknownVersion`] or [`SnapshotError::Foreign`]. [`SnapshotStore::list`] has the errors of
+    /// damaged and unreadable files.
     pub fn verify_all(&self) -> Result<(), SnapshotError> {
         let checking = self.checking.lock();
         let names: Vec<Name> = self.files.lock().known.keys().rev().copied().collect();
@@ -234,7 +238,7 @@ impl SnapshotStore {
         self.files.lock().good().nth(SNAPSHOTS_KEPT - 1).map(|(name, _)| name.index)
     }
 
-    /// Reads a file that was not read yet, and notes what it is worth.
+    /// Verifies a file if it is unchecked, and records the result.
     fn check(&self, name: Name, _checking: &MutexGuard<'_, ()>) -> Result<(), SnapshotError> {
         if !matches!(self.files.lock().known.get(&name), Some(Condition::Unchecked)) {
             return Ok(());
@@ -243,10 +247,10 @@ impl SnapshotStore {
         self.judge(name, found)
     }
 
-    /// Notes what reading a file to its end came to, if it is still there.
+    /// Records the result of verifying a file, unless the file has been deleted meanwhile.
     ///
     /// # Errors
-    /// [`SnapshotError::UnknownVersion`], [`SnapshotError::Foreign`]: of those nothing is noted.
+    /// [`SnapshotError::UnknownVersion`] or [`SnapshotError::Foreign`], which are returned instead of recorded.
     pub(super) fn judge(&self, name: Name, found: Result<Snapshot, SnapshotError>) -> Result<(), SnapshotError> {
         let mut files = self.files.lock();
         if !files.known.contains_key(&name) {
@@ -265,24 +269,25 @@ impl SnapshotStore {
         Ok(())
     }
 
-    /// Reads a file again, because a reader could not use it, and notes what it is worth.
+    /// Verifies a file again after a reader failed to use it, and records the result.
     ///
     /// # Errors
-    /// Those of [`SnapshotStore::verify_all`]; of a file that is damaged or can't be read none: it is passed over from now on.
+    /// Those of [`SnapshotStore::verify_all`]. A damaged or unreadable file is not an error, but is skipped from then
+    /// on.
     pub fn verify_again(&self, snapshot: &Snapshot) -> Result<(), SnapshotError> {
-        // Without `checking`: the state machine takes that lock, and would apply nothing until the file is read.
+        // Don't hold `checking`: the state machine takes that lock, and would stall until the whole file is read.
         let name = self.files.lock().known.keys().copied().find(|name| self.path(*name) == snapshot.path);
         let Some(name) = name else { return Ok(()) };
         let found = self.verified(&self.path(name), Some(name.index));
         self.judge(name, found)
     }
 
-    /// Whether a file was found bad and none was written since: then another is to be, in its place.
+    /// Whether a file was found bad and no new one has been written since. The caller should then build a replacement.
     pub fn is_one_lost(&self) -> bool {
         self.files.lock().is_one_lost
     }
 
-    /// Reads every file anew, or those alone that were not read yet, the newest first and in steps.
+    /// Starts a scrub of the selected files, newest first.
     pub fn scrub(self: &Arc<Self>, which: Which) -> SnapshotScrub {
         let is_wanted = |condition: &Condition| match which {
             Which::All => true,
@@ -295,8 +300,8 @@ impl SnapshotStore {
         SnapshotScrub::new(Arc::clone(self), names)
     }
 
-    /// Reads the file at `path` to its end. Its name decides what the log may forget, so a file under a name that is not its
-    /// own is not believed.
+    /// Verifies the file at `path`. The index in its name determines how far the log is purged, so it must match the
+    /// header.
     fn verified(&self, path: &Path, index: Option<u64>) -> Result<Snapshot, SnapshotError> {
         let (meta, bytes) = read::verify(&*self.disk, path)?;
         admitted(self.owner, path, index, meta, bytes)
@@ -314,9 +319,9 @@ impl SnapshotStore {
         &*self.disk
     }
 
-    /// Deletes what is no longer needed: what is older than the two newest good files, and damaged files while there is a
-    /// good one (S3). A file that cannot be read may be readable again, so it stays until it is old. A file that cannot be
-    /// deleted stays on the list, for the next time.
+    /// Deletes files that are older than the two newest good ones, and damaged files if there is a good one (S3). A
+    /// read error may be transient, so an unreadable file stays until it is old. A failed deletion is retried next
+    /// time.
     pub(super) fn prune(&self) {
         let mut files = self.files.lock();
         let Some((newest, _)) = files.good().next() else { return };
@@ -342,19 +347,19 @@ impl SnapshotStore {
         }
     }
 
-    /// Writes the rows of `view`, but for the local keys, as the snapshot that `meta` describes. `meta` must be of the same
-    /// moment as the view: take it from the view's own keys.
+    /// Writes a snapshot of `view`, without the local keys. `meta` must describe the same moment as the view, so read
+    /// it from the view's own keys.
     ///
     /// # Errors
-    /// Of the disk or the engine, both final; [`SnapshotError::TooLarge`]. The files from before are as they were.
+    /// A disk or engine error, which is fatal, or [`SnapshotError::TooLarge`]. Existing files are unaffected.
     pub fn build(&self, meta: &SnapshotMeta, view: Box<dyn EngineSnapshot>) -> Result<Snapshot, SnapshotError> {
         self.build_of(meta, &mut view.into_scan()?)
     }
 
-    /// Writes these rows, which come in key order, but for the local keys, as the snapshot that `meta` describes.
+    /// Writes a snapshot of these rows, without the local keys. The rows must come in key order.
     ///
     /// # Errors
-    /// Those of [`SnapshotStore::build`], and of the rows.
+    /// Those of [`SnapshotStore::build`], or an error from `rows`.
     pub fn build_of(
         &self,
         meta: &SnapshotMeta,
@@ -380,7 +385,7 @@ impl SnapshotStore {
     /// Begins to receive a snapshot of `bytes` bytes from a peer.
     ///
     /// # Errors
-    /// The disk's.
+    /// A disk error.
     pub fn receive(self: &Arc<Self>, bytes: u64) -> Result<SnapshotReceiver, SnapshotError> {
         let (store, pace) = (Arc::clone(self), Pace::default());
         Ok(SnapshotReceiver { unfinished: self.begin()?, store, pace, bytes, received: 0 })
@@ -407,7 +412,7 @@ impl SnapshotStore {
         Ok(Unfinished { disk: Arc::clone(&self.disk), file, path, sequence, named: false })
     }
 
-    /// Reads a synced file to its end and gives it its name (S1). The name comes last: a file that bears it was whole.
+    /// Verifies a synced file, and only then gives it its final name (S1).
     fn finish(&self, mut unfinished: Unfinished) -> Result<Snapshot, SnapshotError> {
         let found = self.verified(&unfinished.path, None)?;
         let name = Name { index: found.meta.index, sequence: unfinished.sequence };
@@ -426,17 +431,19 @@ impl SnapshotStore {
     /// Opens a snapshot to send it to a peer, in pieces of the size that [`SnapshotReceiver`] takes.
     ///
     /// # Errors
-    /// The disk's.
+    /// A disk error.
     pub fn pieces(&self, snapshot: &Snapshot) -> Result<SnapshotPieces, SnapshotError> {
         SnapshotPieces::open(&*self.disk, &snapshot.path)
     }
 
-    /// Loads a snapshot into an empty engine. The row under `whole_key` is written last, in one batch with the rows of
-    /// `local`, so that an engine without it was loaded half. Returns the number of rows. A file that turns out damaged is
-    /// noted as bad: ask for the newest good one again, and start over with another empty engine.
+    /// Loads a snapshot into an empty engine, and returns the number of rows.
+    ///
+    /// The row `whole_key` is written last, in one batch with the rows of `local`, so that its absence reveals an
+    /// interrupted load. A file that turns out to be damaged is recorded as bad. The caller should then ask for the
+    /// newest good file again, and start over with another empty engine.
     ///
     /// # Errors
-    /// [`SnapshotError::Damaged`], [`SnapshotError::NotWhole`]; of the disk; of the engine, final.
+    /// [`SnapshotError::Damaged`], [`SnapshotError::NotWhole`], a disk error, or an engine error, which is fatal.
     pub fn load(
         &self,
         snapshot: &Snapshot,
@@ -502,7 +509,7 @@ impl SnapshotStore {
     }
 }
 
-/// A file that was read to its end, as a snapshot of this owner's.
+/// Checks that a file's header matches the index in its name, if given, and belongs to `owner`.
 pub(super) fn admitted(
     owner: SnapshotOwner,
     path: &Path,
@@ -519,7 +526,7 @@ pub(super) fn admitted(
     Ok(Snapshot { meta, path: path.to_owned(), bytes })
 }
 
-/// A file under its temporary name. Dropped without its final one, it is deleted; if that fails, at the next start.
+/// A file under its temporary name. It is deleted if it is dropped before being renamed, or else at the next start.
 struct Unfinished {
     disk: Arc<dyn Disk>,
     file: Arc<dyn File>,
@@ -538,7 +545,7 @@ impl Drop for Unfinished {
     }
 }
 
-/// A snapshot on its way from a peer. Dropped before [`SnapshotReceiver::finish`], nothing is left of it.
+/// Receives a snapshot from a peer. If it is dropped before [`SnapshotReceiver::finish`], the partial file is deleted.
 pub struct SnapshotReceiver {
     store: Arc<SnapshotStore>,
     unfinished: Unfinished,
@@ -553,12 +560,12 @@ impl SnapshotReceiver {
         self.received
     }
 
-    /// Takes the next piece, which begins at `offset`. The same piece again is not taken: whoever lost count asks
-    /// [`SnapshotReceiver::received`].
+    /// Writes the next piece, which begins at `offset`. A repeated piece is rejected; [`SnapshotReceiver::received`]
+    /// tells where to continue.
     ///
     /// # Errors
-    /// [`SnapshotError::OutOfTurn`]; [`SnapshotError::WrongLength`] or [`SnapshotError::TooLarge`] for more than was
-    /// announced or than a piece holds; the disk's.
+    /// [`SnapshotError::OutOfTurn`] for a wrong offset, [`SnapshotError::WrongLength`] for more bytes than announced,
+    /// [`SnapshotError::TooLarge`] for an oversized piece, or a disk error.
     pub fn piece(&mut self, offset: u64, piece: &[u8]) -> Result<(), SnapshotError> {
         if offset != self.received {
             return Err(SnapshotError::OutOfTurn { expected: self.received, got: offset });
@@ -577,11 +584,11 @@ impl SnapshotReceiver {
         Ok(())
     }
 
-    /// Syncs what came, reads it to its end, and counts it among the good files.
+    /// Syncs and verifies the received file, and adds it to the good files.
     ///
     /// # Errors
-    /// [`SnapshotError::WrongLength`] when pieces are missing; [`SnapshotError::Damaged`], [`SnapshotError::Foreign`],
-    /// [`SnapshotError::UnknownVersion`]: nothing is left of what came; the disk's.
+    /// [`SnapshotError::WrongLength`] if pieces are missing, [`SnapshotError::Damaged`], [`SnapshotError::Foreign`],
+    /// [`SnapshotError::UnknownVersion`], or a disk error. A rejected file is deleted.
     pub fn finish(self) -> Result<Snapshot, SnapshotError> {
         if self.received != self.bytes {
             return Err(SnapshotError::WrongLength { announced: self.bytes, got: self.received });

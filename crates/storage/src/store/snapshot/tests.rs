@@ -1,4 +1,4 @@
-//! Files that are cut, flipped and half written; disks that fail at every call; and the one good file that must be left.
+//! Tests of snapshot files: corruption, disk failures at every call, and that a good file always remains.
 
 mod compressed;
 mod damage;
@@ -52,7 +52,7 @@ fn rows(count: u64, salt: u64) -> Vec<Row> {
 /// An engine that holds `rows`, and nothing else.
 fn engine_with(rows: &[Row]) -> MemoryEngine {
     let engine = MemoryEngine::new();
-    engine.load_sorted(&mut rows.iter().cloned().map(Ok), Batch::new()).expect("memory takes all");
+    engine.load_sorted(&mut rows.iter().cloned().map(Ok), Batch::new()).expect("loading into memory succeeds");
     engine
 }
 
@@ -65,7 +65,8 @@ fn build(store: &SnapshotStore, index: u64) -> Result<Snapshot, SnapshotError> {
     store.build(&meta(index), engine_with(&rows(40, index)).snapshot().expect("a view"))
 }
 
-/// What a snapshot holds, loaded into an engine. The key that makes it whole is the last of the rows.
+/// Loads a snapshot into an engine and returns its rows. The last row serves as the key that marks the load as
+/// complete.
 fn loaded(store: &SnapshotStore, snapshot: &Snapshot) -> Result<Vec<Row>, SnapshotError> {
     let engine = MemoryEngine::new();
     store.load(snapshot, &engine, b"key-000039", [])?;
@@ -73,21 +74,21 @@ fn loaded(store: &SnapshotStore, snapshot: &Snapshot) -> Result<Vec<Row>, Snapsh
     Ok(rows.collect::<Result<_, _>>()?)
 }
 
-/// A file of many small chunks at `path`, of the owner's.
+/// Writes a snapshot file at `path` with chunks of this size.
 fn write_file(disk: &FaultDisk, path: impl AsRef<Path>, meta: &SnapshotMeta, rows: &[Row], chunk_bytes: usize) {
     let path = path.as_ref();
-    disk.create_dir_all(path.parent().expect("it has one")).expect("created");
+    disk.create_dir_all(path.parent().expect("the path has a parent")).expect("created");
     let file = disk.open(path, Mode::CreateNew).expect("created");
     let mut writer = RowsWriter::begin(file, meta, Encoding::Plain, chunk_bytes).expect("begun");
     for (key, value) in rows {
         writer.row(key, value).expect("written");
     }
     writer.end().expect("ended");
-    disk.sync_dir(path.parent().expect("it has one")).expect("synced");
+    disk.sync_dir(path.parent().expect("the path has a parent")).expect("synced");
 }
 
 #[test]
-fn a_snapshot_takes_as_many_passes_as_its_pace_counts_on() {
+fn the_pacing_estimate_matches_the_passes_of_a_snapshot() {
     let store = open(&FaultDisk::new()).unwrap();
     let rows: Vec<Row> = rows(2000, 1).into_iter().map(|(key, _)| (key, vec![7; 1000].into())).collect();
     let work = write::work_for(&Records::open(Arc::new(MemoryEngine::new())).unwrap());

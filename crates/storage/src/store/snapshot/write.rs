@@ -1,4 +1,4 @@
-//! Writes rows into a snapshot file, a chunk at a time.
+//! Snapshot file writer: writes rows one chunk at a time.
 
 use std::sync::Arc;
 
@@ -29,8 +29,9 @@ use crate::{
 /// within a frame if it doesn't compress.
 const COMPRESSED_CHUNK_BYTES: usize = 128 << 10;
 
-/// The work of writing these records into a file and reading that back: each byte is got through as part of a row and as part of a
-/// piece, both ways. Meanwhile the log grows by less than the file takes.
+/// Estimates the work of writing a snapshot and reading it back, for pacing. It counts four passes, because both
+/// directions handle each byte once in a row and once in a piece of the file. The job should end before the log has
+/// grown by the file's size.
 pub fn work_for(records: &Records) -> BackgroundJob {
     let bytes = records.disk_bytes().unwrap_or(0);
     BackgroundJob { bytes, passes: 4, within: bytes }
@@ -39,7 +40,7 @@ pub fn work_for(records: &Records) -> BackgroundJob {
 /// Writes rows, which come in key order, as an uncompressed file, and syncs it. The caller verifies it.
 ///
 /// # Errors
-/// Of the rows, of the disk (final), or [`SnapshotError::TooLarge`].
+/// An error from `rows`, a disk error, which is fatal, or [`SnapshotError::TooLarge`].
 pub fn write_rows(
     file: Arc<dyn File>,
     meta: &SnapshotMeta,
@@ -64,7 +65,7 @@ pub fn write_rows_as(
     writer.end()
 }
 
-/// Writes rows that come in key order, and between [`RowsWriter::begin`] and [`RowsWriter::end`] holds one chunk of them.
+/// Writes rows that come in key order, and buffers at most one chunk of them.
 pub(super) struct RowsWriter {
     file: Arc<dyn File>,
     encoding: Encoding,

@@ -1,4 +1,4 @@
-//! What every engine must do, one behaviour a test.
+//! The behaviours that every engine must have, one per test.
 
 use std::{
     sync::{
@@ -23,14 +23,14 @@ on_every_engine!(
     a_scan_returns_the_range_in_order,
     a_scan_passes_every_untouched_key_once_while_others_change,
     a_view_holds_the_state_between_two_batches,
-    a_view_hides_what_came_and_keeps_what_went,
+    a_view_ignores_later_inserts_and_deletes,
     two_views_hold_two_states,
-    a_view_is_whole_while_a_thread_writes,
+    a_view_is_consistent_while_a_thread_writes,
     readers_never_see_half_a_batch,
     rows_load_into_an_empty_engine_only,
     rows_out_of_order_are_refused,
-    a_failing_source_leaves_no_whole_engine,
-    values_of_every_size_come_back,
+    a_failing_source_leaves_the_load_marked_incomplete,
+    values_of_every_size_round_trip,
 );
 
 fn a_batch_puts_and_deletes_together(kind: EngineKind) {
@@ -103,7 +103,7 @@ fn a_view_holds_the_state_between_two_batches(kind: EngineKind) {
     assert!(engine.get(&key(3)).expect("read").is_some());
 }
 
-fn a_view_hides_what_came_and_keeps_what_went(kind: EngineKind) {
+fn a_view_ignores_later_inserts_and_deletes(kind: EngineKind) {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let engine = open(kind, dir.path());
     engine.write(puts((0..1200).step_by(2), |n| n)).expect("written");
@@ -118,9 +118,9 @@ fn a_view_hides_what_came_and_keeps_what_went(kind: EngineKind) {
     assert_eq!(
         collected(view.into_scan().expect("the scan begins")),
         numbered((0..1200).step_by(2).map(|n| (n, n))),
-        "the view is as it was"
+        "the view is unchanged"
     );
-    assert_eq!(everything(&*engine), numbered((0..600).map(|n| (n, 5))), "the engine went on");
+    assert_eq!(everything(&*engine), numbered((0..600).map(|n| (n, 5))), "the engine has the new rows");
 }
 
 fn two_views_hold_two_states(kind: EngineKind) {
@@ -136,7 +136,7 @@ fn two_views_hold_two_states(kind: EngineKind) {
     assert_eq!(collected(first.into_scan().expect("scan")), numbered((0..600).map(|n| (n, 1))));
 }
 
-fn a_view_is_whole_while_a_thread_writes(kind: EngineKind) {
+fn a_view_is_consistent_while_a_thread_writes(kind: EngineKind) {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let engine = open(kind, dir.path());
     engine.write(puts(0..3000, |_| 0)).expect("written");
@@ -162,7 +162,7 @@ fn a_view_is_whole_while_a_thread_writes(kind: EngineKind) {
         let rows = collected(engine.snapshot().expect("a view").into_scan().expect("the scan begins"));
         assert_eq!(rows.len(), 3000);
         let first = rows[0].1.clone();
-        assert!(first > value(before), "the view is of its time");
+        assert!(first > value(before), "the view includes earlier writes");
         for (number, (row_key, row_value)) in rows.iter().enumerate() {
             assert_eq!(*row_key, key(number as u64));
             assert_eq!(*row_value, if number % 25 == 0 { first.clone() } else { value(0) });
@@ -172,8 +172,8 @@ fn a_view_is_whole_while_a_thread_writes(kind: EngineKind) {
     writer.join().expect("the writer ends");
 }
 
-/// E1: two keys far apart always hold the same value. Each is read alone, so what can be told is that the one read later
-/// is never older.
+/// E1: every batch gives two keys the same value. They are read separately, so the test can only check that the second
+/// read is never older than the first.
 fn readers_never_see_half_a_batch(kind: EngineKind) {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let engine = open(kind, dir.path());
@@ -225,7 +225,7 @@ fn rows_out_of_order_are_refused(kind: EngineKind) {
     }
 }
 
-fn a_failing_source_leaves_no_whole_engine(kind: EngineKind) {
+fn a_failing_source_leaves_the_load_marked_incomplete(kind: EngineKind) {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let engines = EngineDirectory::new(dir.path(), kind);
     let engine = engines.open_next().expect("opened");
@@ -244,7 +244,7 @@ fn a_failing_source_leaves_no_whole_engine(kind: EngineKind) {
     assert!(opened.discarded.iter().all(|discarded| discarded.damage.is_none()));
 }
 
-fn values_of_every_size_come_back(kind: EngineKind) {
+fn values_of_every_size_round_trip(kind: EngineKind) {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let engine = open(kind, dir.path());
     let sizes = [0, 1, 300, 1 << 10, 65_528, 65_529, 65_530, 1 << 20, 3 << 20];
@@ -265,7 +265,7 @@ fn values_of_every_size_come_back(kind: EngineKind) {
 }
 
 mod on_disk {
-    //! What only an engine with files can show.
+    //! Tests for the engines that have files.
 
     use std::fs;
 
@@ -274,7 +274,7 @@ mod on_disk {
     const KINDS: [EngineKind; 2] = [EngineKind::Fjall, EngineKind::Sled];
 
     #[test]
-    fn what_was_written_is_there_after_reopening() {
+    fn writes_survive_reopening() {
         for kind in KINDS {
             let dir = tempfile::tempdir().expect("a temporary directory");
             for turn in 0..4 {
@@ -288,7 +288,7 @@ mod on_disk {
     }
 
     #[test]
-    fn a_loaded_engine_is_whole_after_reopening() {
+    fn a_loaded_engine_is_complete_after_reopening() {
         for kind in KINDS {
             let dir = tempfile::tempdir().expect("a temporary directory");
             let engines = EngineDirectory::new(dir.path(), kind);
@@ -328,7 +328,7 @@ mod on_disk {
             engine.write(batch).expect("written");
             drop(engine);
             let path = fs::read_dir(dir.path()).expect("listed").next().expect("one").expect("read").path();
-            // The files that say what the rest means: fjall's list of runs, sled's settings.
+            // Corrupt the engine's metadata: fjall's list of runs, or sled's settings.
             let victim = path.join(if kind == EngineKind::Fjall { "manifest" } else { "conf" });
             fs::write(&victim, b"not what was here").expect("overwritten");
             let alone = directory::open(kind, &path).map(|_| ());
@@ -348,7 +348,7 @@ mod on_disk {
         finish.put(&b"whole"[..], &b"1"[..]);
         let rows = numbered((0..20_000).map(|n| (n, n)));
         engines.open_next().expect("opened").load_sorted(&mut rows.into_iter().map(Ok), finish).expect("loaded");
-        // The data blocks come first in a table; its index at the end stays whole, so that it opens.
+        // The data blocks come first in a table. Its index at the end stays intact, so the table still opens.
         let tables = dir.path().join("fjall-00000001/run-1/tables");
         for table in fs::read_dir(tables).expect("listed") {
             let path = table.expect("read").path();
@@ -368,7 +368,7 @@ mod on_disk {
     }
 
     #[test]
-    fn a_new_generation_takes_the_place_of_the_old_one() {
+    fn a_new_generation_replaces_the_old_one() {
         for kind in KINDS {
             let dir = tempfile::tempdir().expect("a temporary directory");
             let engines = EngineDirectory::new(dir.path(), kind);
@@ -405,7 +405,7 @@ mod on_disk {
     }
 
     #[test]
-    fn a_writer_waits_for_a_sled_view_that_remembers_too_much() {
+    fn a_writer_waits_for_a_sled_view_whose_pre_images_reach_the_limit() {
         use semel_core::limits::SLED_VIEW_BYTES;
 
         let dir = tempfile::tempdir().expect("a temporary directory");
@@ -425,7 +425,8 @@ mod on_disk {
             let (engine, batch) = (Arc::clone(&engine), filled(2));
             thread::spawn(move || engine.write(batch).expect("written"))
         };
-        // The writer cannot be done before the view is read: it may remember only half of what is overwritten.
+        // The writer can't finish before the view is read, because only half of the pre-images fit in the view's
+        // memory.
         let mut rows = view.into_scan().expect("the scan begins");
         assert!(!writer.is_finished());
         assert!(rows.all(|row| row.expect("read").1.iter().all(|byte| *byte == 1)));

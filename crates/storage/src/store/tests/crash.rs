@@ -1,5 +1,5 @@
-//! A process is killed while it writes batches. What the next one finds must be the state after exactly the batches up to
-//! the `last_applied` that it finds (E1, E2); or damage, reported as such.
+//! Crash test: a process is killed while it writes batches. The next one must find exactly the batches up to the stored
+//! `last_applied` (E1, E2), or report damage.
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +22,7 @@ use super::{
 const KIND: &str = "SEMEL_CRASH_ENGINE";
 const PATH: &str = "SEMEL_CRASH_PATH";
 const APPLIED: &[u8] = b"applied";
-/// Keys that the batches are drawn from: few enough that they overwrite and delete each other's.
+/// The size of the key space. It is small enough that batches overwrite and delete each other's keys.
 const KEYS: u64 = 6000;
 /// Changes of one batch.
 const CHANGES: u64 = 120;
@@ -35,7 +35,7 @@ fn mixed(seed: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// The changes of one batch, known from its number alone.
+/// The changes of one batch, derived from its number.
 fn changes(number: u64) -> BTreeMap<Bytes, Option<Bytes>> {
     let mut changes = BTreeMap::new();
     for place in 0..CHANGES {
@@ -58,7 +58,7 @@ fn applied(engine: &dyn Engine) -> u64 {
         .map_or(0, |value| u64::from_be_bytes(value.as_ref().try_into().expect("eight bytes")))
 }
 
-/// In the child process, which has the variables, this never returns.
+/// Runs the writer if the environment marks this as the child process, and then never returns.
 fn child_writes_until_it_is_killed() {
     let (Ok(kind), Ok(path)) = (env::var(KIND), env::var(PATH)) else { return };
     let kind = kind.parse().expect("a known engine");
@@ -116,7 +116,7 @@ fn killed_writers_leave_whole_batches(kind: EngineKind, rounds: u64) {
         };
         let found = applied(&*engine);
         if found < modelled {
-            // What a killed process had written may be lost, also what it had written a round before.
+            // A killed process may lose its writes, including those that the previous round found.
             (model, modelled) = (BTreeMap::new(), 0);
         }
         kept += u64::from(found > 0);
@@ -132,10 +132,10 @@ fn killed_writers_leave_whole_batches(kind: EngineKind, rounds: u64) {
         let expected: Vec<_> = model.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
         assert!(everything(&*engine) == expected, "round {round}: the rows are those of the batches up to {found}");
     }
-    assert!(kept * 2 > rounds, "{kept} of {rounds} rounds found a state, {damaged} damage: the others show nothing");
+    assert!(kept * 2 > rounds, "{kept} of {rounds} rounds found a state, {damaged} damage: too few rounds tested anything");
 }
 
-/// How often a writer is killed: as often as `SEMEL_CRASH_ROUNDS` says, a handful of times where it doesn't.
+/// How many times a writer is killed: `SEMEL_CRASH_ROUNDS`, or 8 by default.
 fn rounds() -> u64 {
     env::var("SEMEL_CRASH_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(8)
 }

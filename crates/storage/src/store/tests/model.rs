@@ -1,4 +1,4 @@
-//! Any sequence of operations leaves an engine and an ordered map with the same rows.
+//! Model-based test: after any sequence of operations, an engine has the same rows as a `BTreeMap`.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -25,7 +25,7 @@ enum Step {
     Reopen,
 }
 
-/// Short keys over a small alphabet, so that they meet, share prefixes and contain each other.
+/// Short keys over a small alphabet, so that they collide and are prefixes of each other.
 fn any_key() -> impl Strategy<Value = Vec<u8>> {
     prop::collection::vec(prop::sample::select(vec![0u8, 1, 7, 254, 255]), 1..4)
 }

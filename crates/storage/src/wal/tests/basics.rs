@@ -8,7 +8,7 @@ fn mark(node_id: u64, log: Option<(u64, u64)>) -> PeerMark {
 }
 
 #[test]
-fn what_was_written_is_found_again() {
+fn entries_votes_and_peer_marks_survive_reopening() {
     let mut rig = Rig::new();
     assert_eq!(rig.wal().bounds(), 0..0);
     rig.append(entries(0..5, 1)).unwrap();
@@ -71,7 +71,7 @@ fn a_log_rolls_through_segments_and_reads_across_them() {
 }
 
 #[test]
-fn purged_segments_are_used_again_and_their_old_frames_never_come_back() {
+fn purged_segments_are_recycled_and_their_stale_frames_ignored() {
     let mut rig = Rig::new();
     rig.vote("v").unwrap();
     let mut next = 0;
@@ -95,12 +95,12 @@ fn purged_segments_are_used_again_and_their_old_frames_never_come_back() {
         let header = rig.disk.contents(format!("{DIR}/{name}")).unwrap();
         u64::from_le_bytes(header[104..112].try_into().unwrap()) > 0
     });
-    assert!(recycled, "some file is in its second life");
+    assert!(recycled, "a segment has been recycled");
     assert_eq!(rig.damage(), []);
 }
 
 #[test]
-fn entries_behind_a_truncation_are_void_and_their_places_filled_anew() {
+fn truncated_entries_are_discarded_and_their_indexes_reused() {
     for kept in [None, Some(0), Some(3), Some(17), Some(29)] {
         let mut rig = Rig::new();
         for i in 0..30 {
@@ -133,7 +133,7 @@ fn entries_behind_a_truncation_are_void_and_their_places_filled_anew() {
 }
 
 #[test]
-fn a_purge_past_the_end_lets_the_log_go_on_behind_it() {
+fn a_purge_past_the_end_moves_the_next_index() {
     let mut rig = Rig::new();
     for i in 0..20 {
         rig.append(vec![entry(i, 1, 700)]).unwrap();
@@ -153,7 +153,7 @@ fn a_purge_past_the_end_lets_the_log_go_on_behind_it() {
 }
 
 #[test]
-fn a_log_without_past_may_begin_anywhere() {
+fn a_new_log_may_begin_at_any_index() {
     let mut rig = Rig::new();
     for i in 7..30 {
         rig.append(vec![entry(i, 1, 700)]).unwrap();
@@ -167,14 +167,14 @@ fn a_log_without_past_may_begin_anywhere() {
 }
 
 #[test]
-fn a_truncation_outlives_the_segments_of_what_it_made_void() {
+fn a_truncation_holds_after_the_truncated_segments_are_deleted() {
     let mut rig = Rig::new();
     for i in 0..25 {
         rig.append(vec![entry(i, 1, 400)]).unwrap();
     }
     rig.truncate_after(Some(1)).unwrap();
     rig.append(vec![entry(2, 2, 9), entry(3, 2, 9)]).unwrap();
-    // The oldest segments go; what remains of their neighbours was void before it was purged.
+    // The purge deletes the oldest segments. The entries that remain in later ones had already been truncated.
     rig.purge(10, 2).unwrap();
     rig.parts.preparer.step();
     let mut rig = rig.reopen();
@@ -194,7 +194,7 @@ fn a_frame_larger_than_a_segment_gets_one_that_fits() {
 }
 
 #[test]
-fn a_log_is_opened_only_by_whom_it_belongs_to() {
+fn a_log_with_another_identity_is_refused() {
     let disk = FaultDisk::new();
     let dyn_disk: Arc<dyn Disk> = Arc::new(disk.clone());
     let (dir, options) = (Path::new(DIR), Options::small(SMALL));
@@ -210,7 +210,7 @@ fn a_log_is_opened_only_by_whom_it_belongs_to() {
         Identity { disk_id: DiskId([9; 16]), ..identity() },
     ];
     for other in others {
-        let refused = Wal::open_parts(dyn_disk.clone(), dir, other, &options).err().expect("it's another's");
+        let refused = Wal::open_parts(dyn_disk.clone(), dir, other, &options).err().expect("the identity differs");
         assert!(matches!(refused, WalError::Identity { found, .. } if *found == identity()));
         assert!(Wal::create_parts(dyn_disk.clone(), dir, other, &options).is_err());
     }
@@ -219,7 +219,7 @@ fn a_log_is_opened_only_by_whom_it_belongs_to() {
 }
 
 #[test]
-fn what_does_not_fit_is_refused_and_nothing_of_it_is_written() {
+fn a_call_with_a_gap_or_over_a_limit_is_rejected_and_writes_nothing() {
     let mut rig = Rig::new();
     rig.append(entries(0..2, 1)).unwrap();
     assert!(matches!(rig.append(entries(3..4, 1)), Err(WalError::Gap { expected: 2, found: 3 })));
@@ -239,7 +239,7 @@ fn what_does_not_fit_is_refused_and_nothing_of_it_is_written() {
 }
 
 #[test]
-fn a_full_queue_refuses_and_room_waits() {
+fn a_full_queue_rejects_calls_and_applies_backpressure() {
     let mut rig = Rig::new();
     for i in 0..WAL_QUEUE_CALLS_MAX as u64 {
         rig.wal().append(vec![WalEntry { index: i, term: 1, payload: Bytes::new() }], |done| done.unwrap());

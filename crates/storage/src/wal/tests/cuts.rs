@@ -1,4 +1,4 @@
-//! Damage to frames that were acknowledged but not sealed: the log is refused, loses nothing, or records the cut.
+//! Damage to acknowledged frames with no seal frame after them: the log is refused, loses nothing, or records the cut.
 
 use proptest::{collection::vec, prelude::*};
 
@@ -103,7 +103,8 @@ proptest! {
             for (content, is_trace) in [(&[0; SECTOR][..], false), (&noise[..], log.path == path_of(1))] {
                 let disk = log.disk.copy();
                 disk.overwrite(&log.path, start as u64, content);
-                // If the damage begins in a frame's padding, that frame is whole, and its head is no trace.
+                // If the damage begins in a frame's padding, that frame stays valid, so its header is no evidence of a
+                // loss.
                 let end = log.frames.get(first_lost + 1).map_or(log.batch.end, |end| *end).min(start + SECTOR);
                 let is_hit = log.disk.contents(&log.path).unwrap()[start..end] != content[..end - start];
                 prop_assert!(!(is_hit && (keeps_a_head || is_trace) && log.loses_silently(&disk)), "sector {start}");

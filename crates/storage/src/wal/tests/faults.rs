@@ -1,4 +1,4 @@
-//! The disk says no, once, at every place where it's asked.
+//! Fault injection: each disk call fails in turn.
 
 use super::*;
 use crate::disk::{
@@ -6,7 +6,7 @@ use crate::disk::{
     fault::{Crash, Failure},
 };
 
-/// What a run was told is durable.
+/// What the log has acknowledged during a run.
 #[derive(Debug, Default, Clone)]
 struct Acknowledged {
     created: bool,
@@ -15,8 +15,8 @@ struct Acknowledged {
     purged: u64,
 }
 
-/// A life with everything in it: creation, appends, votes, rolls, a truncation, purges, segments used again, a restart.
-/// Ends at the first error, which it answers.
+/// A workload that covers creation, appends, votes, new segments, a truncation, purges, recycling and a restart.
+/// Returns at the first error.
 fn live(disk: &FaultDisk, seen: &mut Acknowledged) -> Result<(), WalError> {
     let mut rig = Rig::create(disk, SMALL)?;
     seen.created = true;
@@ -28,7 +28,7 @@ fn live(disk: &FaultDisk, seen: &mut Acknowledged) -> Result<(), WalError> {
         }
         rig.vote(&round.to_string())?;
         seen.vote = round as u32;
-        // From here on the model knows no more than that what follows may or may not be void.
+        // `seen` doesn't count these entries, because after a failure they may or may not have been truncated.
         rig.append(entries(seen.next..seen.next + 4, round))?;
         rig.truncate_after(Some(seen.next - 1))?;
         rig.purge(seen.next - 3, round)?;
@@ -77,7 +77,7 @@ fn check(disk: &FaultDisk, seen: &Acknowledged, what: &str) {
 }
 
 #[test]
-fn an_error_at_any_call_is_final_and_costs_nothing_that_was_acknowledged() {
+fn an_error_at_any_disk_call_stops_the_log_and_loses_nothing_acknowledged() {
     for failure in [Failure::Eio, Failure::Enospc] {
         let mut nth = 0;
         loop {
@@ -89,15 +89,14 @@ fn an_error_at_any_call_is_final_and_costs_nothing_that_was_acknowledged() {
                 end.unwrap();
                 break;
             }
-            // A segment that finds no room is tried again, and costs nothing.
+            // A segment allocation that finds the disk full is retried, so the run can still succeed.
             let is_tried_again = failure == Failure::Enospc && end.is_ok();
             assert!(is_tried_again || matches!(end, Err(WalError::Disk(_))), "call {nth}: {end:?}");
             let crashes = [Crash::LoseUnsynced, Crash::KeepUnsynced, Crash::Tear(nth), Crash::Tear(nth + 1000)];
             for crash in crashes {
                 let what = format!("{failure:?} at call {nth}, then {crash:?}");
                 check(&disk.crashed(crash), &seen, &what);
-                // A process that dies of the error and is started again reads what the cache holds; then the power
-                // fails.
+                // The process dies of the error, restarts and reads from the page cache. Then the power fails.
                 if crash == Crash::KeepUnsynced {
                     let cached = disk.copy();
                     check(&cached, &seen, &what);
@@ -110,9 +109,9 @@ fn an_error_at_any_call_is_final_and_costs_nothing_that_was_acknowledged() {
     }
 }
 
-/// Wherever making a log breaks off: it is there and can be opened, or it is not and can be made.
+/// Wherever creation is interrupted, the log either exists and opens, or doesn't exist and can be created.
 #[test]
-fn a_log_that_was_about_to_be_made_is_none_or_opens() {
+fn an_interrupted_creation_leaves_a_usable_log_or_none() {
     let mut nth = 0;
     loop {
         let disk = FaultDisk::new();
@@ -145,7 +144,7 @@ fn a_log_that_was_about_to_be_made_is_none_or_opens() {
 }
 
 #[test]
-fn a_sync_that_fails_once_poisons_the_log_for_good() {
+fn one_failed_sync_poisons_the_log_permanently() {
     let mut rig = Rig::new();
     rig.append(entries(0..3, 1)).unwrap();
     rig.disk.fail(Call::Sync, 0, Failure::Eio);
@@ -166,7 +165,7 @@ fn a_sync_that_fails_once_poisons_the_log_for_good() {
 }
 
 #[test]
-fn what_a_restart_found_in_the_cache_alone_is_made_durable_before_it_counts() {
+fn recovery_syncs_frames_that_were_only_in_the_page_cache() {
     let mut rig = Rig::new();
     rig.append(entries(0..3, 1)).unwrap();
     rig.disk.fail(Call::Sync, 0, Failure::Eio);
@@ -179,7 +178,7 @@ fn what_a_restart_found_in_the_cache_alone_is_made_durable_before_it_counts() {
 }
 
 #[test]
-fn everyone_who_waits_behind_a_failure_is_told() {
+fn a_failed_write_fails_every_queued_call() {
     let rig = &mut Rig::new();
     rig.disk.fail(Call::Write, 0, Failure::Enospc);
     let told: Vec<Told> = (0..5)
@@ -223,7 +222,7 @@ fn a_crash_on_a_full_disk_loses_only_what_waited_for_room() {
 }
 
 #[test]
-fn a_writer_that_is_gone_refuses_and_its_waiters_know() {
+fn dropping_the_writer_fails_queued_and_later_calls() {
     let rig = Rig::new();
     let wal = rig.wal().clone();
     let (waiting, done) = told();

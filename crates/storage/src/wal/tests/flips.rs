@@ -1,8 +1,8 @@
-//! One bit turned over anywhere: it's seen, or it changes nothing.
+//! A flipped bit anywhere in the log is either detected or harmless.
 
 use super::*;
 
-/// A log of several sealed segments and one open one, in their first and later lives, sealed by a seal frame.
+/// A log with several sealed segments, some of them recycled, and an open one that ends in a seal frame.
 fn specimen() -> (FaultDisk, Vec<WalEntry>, Recovered) {
     let mut rig = Rig::new();
     let mut next = 0;
@@ -26,7 +26,7 @@ fn specimen() -> (FaultDisk, Vec<WalEntry>, Recovered) {
 }
 
 #[test]
-fn a_flipped_bit_is_seen_or_harmless_wherever_it_is() {
+fn a_flipped_bit_anywhere_is_detected_or_harmless() {
     let (disk, all, recovered) = specimen();
     let names = segments(&disk);
     assert!(names.len() >= 4, "{names:?}");
@@ -35,7 +35,7 @@ fn a_flipped_bit_is_seen_or_harmless_wherever_it_is() {
         let path = format!("{DIR}/{name}");
         let content = disk.contents(&path).unwrap();
         for offset in 0..content.len() as u64 {
-            // Of long runs of zeros some places are enough.
+            // In long runs of zeros, a sample of the offsets is enough.
             let near = &content[(offset as usize).saturating_sub(48)..content.len().min(offset as usize + 48)];
             if near.iter().all(|byte| *byte == 0) && offset % 61 != 0 {
                 continue;
@@ -55,7 +55,7 @@ fn a_flipped_bit_is_seen_or_harmless_wherever_it_is() {
             if !rig.damage().is_empty() {
                 scrubbed += 1;
                 assert!(matches!(verified, Err(WalError::Damaged(_))), "{name} at {offset}: {verified:?}");
-                // What is damaged is never read as something else.
+                // A read may fail, but never returns wrong data.
                 if let Ok(read) = rig.wal().read(rig.wal().bounds(), usize::MAX) {
                     assert_eq!(read, all, "{name} at {offset}");
                 }
@@ -72,13 +72,13 @@ fn a_flipped_bit_is_seen_or_harmless_wherever_it_is() {
 }
 
 #[test]
-fn a_flip_in_a_sealed_entry_is_reported_by_whoever_reads_it() {
+fn a_flipped_bit_in_a_sealed_segment_fails_the_read_of_its_entry() {
     let (disk, all, _) = specimen();
     let first = segments(&disk)[0].clone();
     let path = format!("{DIR}/{first}");
     let content = disk.contents(&path).unwrap();
     let needle = format!("{}@", all[0].index).into_bytes();
-    let at = content.windows(needle.len()).position(|window| window == needle).expect("the entry lies there");
+    let at = content.windows(needle.len()).position(|window| window == needle).expect("the segment contains the entry");
     disk.flip_bit(&path, at as u64 + 100, 0);
     let rig = Rig::open(&disk, SMALL).unwrap();
     let error = rig.wal().read(all[0].index..all[0].index + 1, 9).unwrap_err();

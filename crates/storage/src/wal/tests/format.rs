@@ -1,4 +1,4 @@
-//! The bytes of version 1: golden files, the example of FORMAT.md, and what a decoder does with anything else.
+//! Format version 1: golden files, the example in FORMAT.md, and decoding of arbitrary bytes.
 
 use proptest::prelude::*;
 use semel_fuzz::Target;
@@ -63,7 +63,7 @@ fn footer() -> Footer {
 }
 
 #[test]
-fn frames_and_headers_are_the_golden_bytes_and_are_read_from_them() {
+fn frames_and_headers_match_the_golden_bytes() {
     let (known, none, gone) = (mark(Some((9, 4))).payload(false), mark(None).payload(false), mark(None).payload(true));
     let frames = [
         (golden!("entry"), frame(Kind::Entry, 1000, 4, b"hello, log")),
@@ -114,7 +114,7 @@ fn a_whole_log_of_version_1_is_read() {
     assert_eq!(found.vote.as_deref(), Some(&b"v1"[..]));
     assert_eq!(found.peer_marks, [mark(Some((1, 1)))]);
     assert_eq!(rig.all(), [entry(1, 1, 40), entry(2, 2, 40)]);
-    assert_eq!(whole_log(), segment, "and written as it was");
+    assert_eq!(whole_log(), segment, "writing the log again gives the same bytes");
 }
 
 fn whole_log() -> Vec<u8> {
@@ -159,7 +159,7 @@ fn a_newer_version_is_refused_never_skipped() {
 }
 
 #[test]
-fn names_are_sequences() {
+fn file_names_encode_sequence_numbers() {
     assert_eq!(sequence_of(&file_name(42)), Some(42));
     assert_eq!(sequence_of(&file_name(u64::MAX)), Some(u64::MAX));
     for other in ["1.wal", "0000000000000000000x.wal", "+0000000000000000001.wal", "99999999999999999999.wal", "lock"] {
@@ -167,7 +167,7 @@ fn names_are_sequences() {
     }
 }
 
-/// One frame, with a checksum that fits where its length can be one.
+/// Fuzzes one frame. Its salt and checksum are fixed up if its length is plausible, to get past those checks.
 #[test]
 fn fuzz_wal_frame() {
     let kinds = [Kind::Entry, Kind::Vote, Kind::Purge, Kind::Truncate, Kind::Seal, Kind::PeerMark];
@@ -199,7 +199,7 @@ fn fuzz_wal_frame() {
     });
 }
 
-/// A segment as it lies on the disk: opened, or refused, and what is read is what was written.
+/// Fuzzes a segment file. It is either refused, or opens and returns only entries that were written.
 #[test]
 fn fuzz_wal_segment() {
     let mut rig = Rig::new();
@@ -227,7 +227,7 @@ fn fuzz_wal_segment() {
 
 proptest! {
     #[test]
-    fn frames_come_back_whole_and_cut_ones_never(
+    fn frames_round_trip_and_truncated_or_flipped_ones_are_rejected(
         kind in 1..=6_u8, index: u64, term: u64, durable_upto: u64, salt: u32,
         payload in proptest::collection::vec(any::<u8>(), 0..200), cut in 0..400_usize, flip in 0..3000_usize,
     ) {
@@ -246,7 +246,7 @@ proptest! {
     }
 
     #[test]
-    fn decoders_take_anything(bytes in proptest::collection::vec(any::<u8>(), 0..300), salt: u32) {
+    fn decoders_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300), salt: u32) {
         let _ = decode(&bytes, salt);
         prop_assert_eq!(Footer::decode(&bytes), None);
         let _ = PeerMark::read(&frame(Kind::PeerMark, 0, 0, &bytes));
@@ -256,7 +256,7 @@ proptest! {
     }
 
     #[test]
-    fn a_directory_of_anything_is_opened_or_refused_but_never_trips(
+    fn opening_an_overwritten_segment_never_panics(
         bytes in proptest::collection::vec(any::<u8>(), 0..600), at in 0..6100_u64,
     ) {
         let mut rig = Rig::new();
@@ -264,7 +264,8 @@ proptest! {
         rig.rest();
         let room = (SMALL - at).min(bytes.len() as u64) as usize;
         rig.disk.overwrite(path_of(1), at, &bytes[..room]);
-        // What takes the seal along with the last frames looks like a tear, and is reported as one.
+        // Damage that destroys the seal frame along with the last entries looks like a torn tail, and is reported as
+        // one.
         if let Ok(opened) = Rig::open(&rig.disk, SMALL) {
             let found = opened.all();
             prop_assert_eq!(&found[..], &entries(0..found.len() as u64, 1)[..]);

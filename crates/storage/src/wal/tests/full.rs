@@ -1,4 +1,4 @@
-//! A disk that is full for a while.
+//! The log on a temporarily full disk.
 
 use super::*;
 use crate::disk::{Disk, fault::Crash};
@@ -10,7 +10,7 @@ fn used(disk: &FaultDisk) -> u64 {
     }
 }
 
-/// A log whose disk has room for nothing that isn't there.
+/// A log whose disk has no free space.
 fn full() -> Rig {
     let disk = FaultDisk::new();
     let mut rig = Rig::create(&disk, SMALL).unwrap();
@@ -22,15 +22,15 @@ fn full() -> Rig {
 }
 
 #[test]
-fn a_full_disk_holds_appends_back_and_fails_nothing() {
+fn a_full_disk_delays_appends_without_failing_them() {
     let mut rig = full();
     let left = rig.wal().last_room().expect("the next segment has no room");
     assert!(left > 1000 && left < SMALL, "{left}");
-    // What fits the present segment is taken, votes too.
+    // Entries and votes that fit in the current segment are written.
     rig.append(entries(4..8, 1)).unwrap();
     rig.vote("7").unwrap();
     assert!(rig.wal().last_room().unwrap() < left);
-    // What doesn't waits, and what comes after it waits behind it.
+    // An append that doesn't fit waits, and later calls queue behind it.
     let (large, done) = told();
     rig.wal().append((8..40).map(|index| entry(index, 1, 500)).collect(), done);
     let (vote, done) = told();
@@ -38,14 +38,14 @@ fn a_full_disk_holds_appends_back_and_fails_nothing() {
     assert_eq!(rig.settle(), Step::NoRoom);
     assert!(large.lock().is_none() && vote.lock().is_none() && rig.wal().stopped().is_none());
     assert_eq!(rig.wal().last_room(), Some(0));
-    // What was acknowledged is there after a crash at this moment.
+    // Acknowledged data survives a crash at this point.
     let disk = rig.disk.crashed(Crash::LoseUnsynced);
     disk.set_capacity(None);
     let mut found = Rig::open(&disk, SMALL).unwrap();
     assert_eq!(found.recovered().vote.as_deref(), Some(&b"7"[..]));
     assert!(found.wal().bounds().end >= 8);
     found.append(entries(found.wal().bounds().end..found.wal().bounds().end + 2, 2)).unwrap();
-    // With room again it all goes on, in order.
+    // Once there is space, the calls complete in order.
     rig.disk.set_capacity(None);
     rig.settle();
     assert!(matches!(*large.lock(), Some(Ok(()))) && matches!(*vote.lock(), Some(Ok(()))));
@@ -57,10 +57,10 @@ fn a_full_disk_holds_appends_back_and_fails_nothing() {
 }
 
 #[test]
-fn a_try_for_room_leaves_nothing_behind() {
+fn a_failed_allocation_leaves_no_file_behind() {
     let rig = full();
     let before = rig.disk.paths();
-    // A quota that the disk does not tell of: the zeros fail half way.
+    // Simulate a quota that the free space doesn't show, so that the allocation fails partway.
     rig.disk.set_capacity(None);
     for failed in [crate::disk::Call::Create, crate::disk::Call::ZeroFill, crate::disk::Call::Sync] {
         rig.disk.fail(failed, 0, crate::disk::fault::Failure::Enospc);
@@ -73,7 +73,7 @@ fn a_try_for_room_leaves_nothing_behind() {
 }
 
 #[test]
-fn a_log_that_is_closed_while_it_waits_for_room_says_so() {
+fn closing_the_log_fails_calls_that_wait_for_disk_space() {
     let mut rig = full();
     let (large, done) = told();
     rig.wal().append((4..40).map(|index| entry(index, 1, 500)).collect(), done);
@@ -84,7 +84,7 @@ fn a_log_that_is_closed_while_it_waits_for_room_says_so() {
 }
 
 #[test]
-fn threads_go_on_by_themselves_when_there_is_room() {
+fn background_threads_resume_when_space_is_freed() {
     let disk = FaultDisk::new();
     let wal = Wal::create(Arc::new(disk.clone()), Path::new(DIR), identity(), &Options::small(SMALL)).unwrap();
     let (sender, told) = std::sync::mpsc::channel();
@@ -100,7 +100,7 @@ fn threads_go_on_by_themselves_when_there_is_room() {
     assert!(told.recv_timeout(short).is_err(), "it waits");
     assert!(wal.last_room().is_some() && wal.stopped().is_none());
     disk.set_capacity(None);
-    told.recv_timeout(std::time::Duration::from_secs(30)).expect("it goes on").unwrap();
+    told.recv_timeout(std::time::Duration::from_secs(30)).expect("the append completes").unwrap();
     assert_eq!(wal.bounds(), 0..100);
     wal.close();
 }

@@ -1,5 +1,5 @@
-//! Random lives with crashes against a plain model: what was acknowledged is there, what was not may be, in order, and
-//! nothing else ever is.
+//! Model-based test: random operations and crashes. After each restart, the log must equal a prefix of the issued
+//! changes that includes every acknowledged one.
 
 use std::collections::BTreeMap;
 
@@ -18,19 +18,19 @@ enum Op {
         bytes: usize,
     },
     Vote,
-    /// Share of the log that is kept, in percent.
+    /// Truncates the log, keeping this percentage of it.
     Truncate(u64),
-    /// Share of the log that is purged; beyond 100 past its end.
+    /// Purges this percentage of the log. Above 100, it purges past the end.
     Purge(u64),
     Mark(u64),
     Forget(u64),
-    /// Let the writer do what waits.
+    /// Lets the writer drain its queue.
     Step,
     Seal,
     Prepare,
     Restart,
     Crash(Crash),
-    /// A call of this kind fails soon; the process ends of it, and the machine crashes or only the process restarts.
+    /// Fails the `nth` disk call of this kind. The process exits, and the machine crashes too if `crash` is set.
     Fail {
         call: Call,
         nth: u64,
@@ -72,7 +72,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// What a log holds, in plain.
+/// The model of a log's contents.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct State {
     entries: BTreeMap<u64, WalEntry>,
@@ -138,11 +138,11 @@ struct Run {
     rig: Rig,
     /// The state before the first of `issued`.
     base: State,
-    /// The state behind the last of `issued`.
+    /// The state after the last of `issued`.
     state: State,
-    /// What was asked since the last start, in order.
+    /// The changes issued since the last start, in order.
     issued: Vec<Change>,
-    /// How many of them were acknowledged; those are the first.
+    /// The length of the acknowledged prefix of `issued`.
     acknowledged: Arc<Mutex<usize>>,
     draws: u64,
 }
@@ -213,7 +213,7 @@ impl Run {
         }
     }
 
-    /// The machine ends between the write and the sync.
+    /// Crashes the machine between a write and its sync.
     fn crash_in_the_middle(&mut self, crash: Crash) {
         self.rig.disk.fail(Call::Sync, 0, Failure::Eio);
         self.rig.settle();
@@ -235,7 +235,7 @@ impl Run {
         match crash {
             Some(crash) => disk.crash(crash),
             None => {
-                // The process alone ends: its writer is gone.
+                // Only the process exits, so the page cache survives.
                 disk.crash_process();
             }
         }
@@ -288,7 +288,7 @@ fn live(ops: &[Op]) {
 
 proptest! {
     #[test]
-    fn no_crash_loses_what_was_acknowledged_or_mixes_what_was_not(ops in proptest::collection::vec(op(), 1..120)) {
+    fn a_crash_leaves_a_prefix_with_everything_acknowledged(ops in proptest::collection::vec(op(), 1..120)) {
         live(&ops);
     }
 }

@@ -1,4 +1,4 @@
-//! Tears and holes: what may be cut, what must be refused.
+//! Torn writes and damage: which tails may be cut, and which logs must be refused.
 
 use semel_core::limits::WAL_TORN_COPIES_MAX;
 
@@ -11,8 +11,8 @@ use crate::{
     wal::Flaw,
 };
 
-/// A log whose newest segment is in its first (`lives` 0) or a later life, with acknowledged entries and a vote, and one
-/// batch written and not synced.
+/// A log with acknowledged entries and a vote, and one batch that is written but not synced. Its newest segment is
+/// zero-filled if `lives` is 0, and recycled otherwise.
 fn with_unsynced_batch(lives: u64) -> (FaultDisk, u64) {
     let mut rig = Rig::create(&FaultDisk::new(), 16384).unwrap();
     let mut next = 0;
@@ -37,7 +37,7 @@ fn with_unsynced_batch(lives: u64) -> (FaultDisk, u64) {
 }
 
 #[test]
-fn a_tear_at_every_byte_of_the_last_batch_costs_only_what_was_not_acknowledged() {
+fn a_write_torn_at_any_byte_loses_only_unacknowledged_frames() {
     for lives in [0, 3] {
         let (disk, next) = with_unsynced_batch(lives);
         let unsynced = disk.unsynced_bytes();
@@ -51,20 +51,20 @@ fn a_tear_at_every_byte_of_the_last_batch_costs_only_what_was_not_acknowledged()
             let vote = found.vote.as_deref().unwrap();
             let late = vote == b"unsynced";
             assert!(late || vote == b"acknowledged");
-            assert!(!late || found.next >= next + 3, "the vote was behind the entries");
-            assert!(found.next < next + 4 || late, "an entry behind the vote without the vote");
+            assert!(!late || found.next >= next + 3, "the vote was written after the entries");
+            assert!(found.next < next + 4 || late, "an entry survived without the vote before it");
             let all = rig.all();
             assert!(all.iter().rev().take(8).all(|e| *e == entry(e.index, if e.index < next { 1 } else { 2 }, 40)));
             tails += u64::from(found.torn.is_some());
             assert_eq!(found.torn.is_some(), disk.paths().iter().any(|p| p.to_string_lossy().contains("torn-")));
-            // What was cut doesn't come back, and the log goes on.
+            // The tail stays removed, and the log accepts appends.
             let mut rig = reopen(rig);
             assert_eq!((rig.recovered().torn.clone(), rig.recovered().next), (None, found.next), "{kept}");
             rig.append(entries(found.next..found.next + 6, 3)).unwrap();
             let rig = reopen(rig);
             assert_eq!((rig.recovered().torn.clone(), rig.recovered().next), (None, found.next + 6), "{kept}");
         }
-        // In a file in a later life, a frame shows only once its salt is written.
+        // In a recycled file, a partial frame is detected only once its salt is written.
         let least = if lives == 0 { unsynced * 9 / 10 } else { unsynced / 3 };
         assert!(tails > least, "most tears are seen and reported: {tails} of {unsynced}");
     }
@@ -77,7 +77,7 @@ fn reopen(rig: Rig) -> Rig {
 }
 
 #[test]
-fn a_tear_of_any_shape_costs_only_what_was_not_acknowledged() {
+fn a_randomly_torn_write_loses_only_unacknowledged_frames() {
     for lives in [0, 3] {
         let (disk, next) = with_unsynced_batch(lives);
         for seed in 0..300 {
@@ -92,8 +92,8 @@ fn a_tear_of_any_shape_costs_only_what_was_not_acknowledged() {
 }
 
 #[test]
-fn whole_frames_behind_a_tear_go_with_it() {
-    // The batch is larger than a sector, so a tear can lose its head and keep its tail.
+fn valid_frames_after_a_tear_are_cut_with_it() {
+    // The batch is larger than a sector, so a crash can lose its start and keep its end.
     let mut rig = Rig::create(&FaultDisk::new(), 32768).unwrap();
     rig.append(entries(0..3, 1)).unwrap();
     rig.disk.fail(Call::Sync, 0, Failure::Eio);
@@ -111,7 +111,7 @@ fn whole_frames_behind_a_tear_go_with_it() {
 }
 
 #[test]
-fn a_hole_that_later_frames_cover_is_damage_whatever_frame_it_was() {
+fn an_invalid_frame_of_any_kind_is_damage_if_a_later_frame_proves_its_sync() {
     let mut rig = Rig::new();
     let mut starts = vec![rig_end(&rig)];
     rig.append(entries(0..2, 1)).unwrap();
@@ -123,7 +123,7 @@ fn a_hole_that_later_frames_cover_is_damage_whatever_frame_it_was() {
     rig.append(entries(1..2, 2)).unwrap();
     starts.push(rig_end(&rig));
     rig.purge(0, 1).unwrap();
-    // Each batch is proven by the next one; the last by its seal.
+    // Each batch proves that the previous one was synced, and the seal frame proves it for the last.
     for (at, start) in starts.iter().enumerate() {
         if at + 1 == starts.len() {
             rig.rest();
@@ -146,12 +146,12 @@ fn rig_end(rig: &Rig) -> u64 {
 }
 
 #[test]
-fn a_log_that_rested_has_no_gap_that_a_flip_could_hide_in() {
+fn a_seal_frame_tells_damage_in_the_last_batch_from_a_torn_write() {
     let mut rig = Rig::new();
     rig.append(entries(0..2, 1)).unwrap();
     let unsealed = rig.disk.copy();
     let end = rig_end(&rig);
-    // Within the 10 ms the last batch looks like a tear: it's cut, but not without a word.
+    // Before the seal frame is written, damage to the last batch looks like a torn write. It is cut and reported.
     assert!(unsealed.flip_bit(path_of(1), end - 10, 0));
     let opened = Rig::open(&unsealed, SMALL).unwrap();
     assert_eq!((opened.recovered().next, opened.recovered().torn.is_some()), (1, true));
@@ -182,7 +182,7 @@ fn copies_of_torn_tails_are_kept_and_bounded() {
 }
 
 #[test]
-fn a_segment_that_is_missing_short_or_anothers_is_damage() {
+fn a_missing_truncated_or_misplaced_segment_is_damage() {
     let mut rig = Rig::new();
     for i in 0..20 {
         rig.append(vec![entry(i, 1, 700)]).unwrap();

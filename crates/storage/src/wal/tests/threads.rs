@@ -1,4 +1,4 @@
-//! The log with its threads.
+//! Tests of the log with its background threads.
 
 use std::sync::mpsc;
 
@@ -6,7 +6,7 @@ use super::*;
 use crate::disk::{Call, OsDisk, fault::Failure};
 
 #[test]
-fn a_disk_that_hangs_keeps_everyone_waiting_and_acknowledges_nothing() {
+fn a_hanging_disk_delays_acknowledgements_but_blocks_no_caller() {
     let disk = FaultDisk::new();
     let wal = Wal::create(Arc::new(disk.clone()), Path::new(DIR), identity(), &Options::small(65536)).unwrap();
     let (tell, told) = mpsc::channel();
@@ -17,7 +17,7 @@ fn a_disk_that_hangs_keeps_everyone_waiting_and_acknowledges_nothing() {
     append(0);
     assert_eq!(told.recv().unwrap(), (0, true));
     for call in [Call::Write, Call::Sync] {
-        // Of the segment in use: another thread may still be making the next one.
+        // Hang only the current segment, because the preparer may still be writing the next one.
         disk.fail_on(call, &path_of(1), 0, Failure::Hang);
         let next = wal.bounds().end;
         append(next);
@@ -36,7 +36,7 @@ fn a_disk_that_hangs_keeps_everyone_waiting_and_acknowledges_nothing() {
 }
 
 #[test]
-fn a_quiet_log_is_sealed_by_itself_and_closing_finishes_what_waits() {
+fn closing_finishes_queued_calls_and_appends_a_seal_frame() {
     let disk = FaultDisk::new();
     let wal = Wal::create(Arc::new(disk.clone()), Path::new(DIR), identity(), &Options::small(65536)).unwrap();
     let (tell, told) = mpsc::channel();
@@ -49,14 +49,14 @@ fn a_quiet_log_is_sealed_by_itself_and_closing_finishes_what_waits() {
     drop(wal);
     let end = Rig::open(&disk, 65536).unwrap();
     assert_eq!(end.all(), entries(0..200, 1));
-    // The last frame is a seal: a flip in the last entry can't hide.
+    // The last frame is a seal frame, so a flipped bit in the last entry is detected as damage.
     let at = end.wal().end() - 60;
     disk.flip_bit(path_of(1), at, 0);
     assert!(matches!(Rig::open(&disk, 65536), Err(WalError::Damaged(_))));
 }
 
 #[test]
-fn appends_reads_and_purges_run_side_by_side_on_a_real_disk() {
+fn appends_reads_and_purges_run_concurrently_on_a_real_disk() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("wal");
     let options = Options::small(32768);
@@ -97,7 +97,7 @@ fn appends_reads_and_purges_run_side_by_side_on_a_real_disk() {
     assert_eq!((found.first, found.next, found.vote), (1151, 1200, Some(Bytes::from_static(b"59"))));
     assert_eq!(wal.read(1151..1200, usize::MAX).unwrap().len(), 49);
     assert!(wal.scrub().all(|step| step.unwrap().damage.is_none()));
-    assert!(std::fs::read_dir(&dir).unwrap().count() < 12, "segments are used again or removed");
+    assert!(std::fs::read_dir(&dir).unwrap().count() < 12, "segments are recycled or removed");
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     runtime.block_on(wal.save_vote(Bytes::from_static(b"60"))).unwrap();
     // An open log removes its purged segments in the background, perhaps between the listing and the read.

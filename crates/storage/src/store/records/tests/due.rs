@@ -1,4 +1,4 @@
-//! The deadline index is read ahead: that changes what a sweep costs, and never what it finds.
+//! Read-ahead of the deadline index changes what a sweep costs, but never what it finds.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::store::directory::{self, EngineKind};
 
 const AHEAD: u64 = limits::DEADLINES_READ_AHEAD as u64;
 
-/// The index of a store, and the same as a plain map.
+/// A store's deadline index, and a plain map as its model.
 struct Index {
     store: Records,
     plain: BTreeMap<(Time, RecordRef), Deadline>,
@@ -20,7 +20,7 @@ impl Index {
         Self { store: Records::open(engine).unwrap(), plain: BTreeMap::new() }
     }
 
-    /// Writes these entries with so many bytes each, or removes them. Three are due at each moment.
+    /// Writes these entries with the given `bytes`, or removes them for `None`. Three entries share each time.
     fn put(&mut self, entries: impl Iterator<Item = u64>, bytes: Option<u64>) {
         for n in entries {
             let (at, kind) = (Time(n / 3), DeadlineKind::Evidence);
@@ -46,7 +46,7 @@ impl Index {
         due.into_iter().for_each(|(at, record, _)| self.put_one(at, record, None));
     }
 
-    /// The next of three steps: a layer is set aside, the engine has it, the overlay knows that.
+    /// Runs the next of a flush's three steps: freeze the layer, write it to the engine, drop it from the overlay.
     fn flush_a_step(&self, is_written: &mut bool) {
         let mut unfinished = self.store.unfinished.lock();
         match &*unfinished {
@@ -87,7 +87,7 @@ fn many_small_sweeps_read_each_entry_once_and_little_that_is_not_due() {
 }
 
 #[test]
-fn a_sweep_goes_on_behind_stretches_in_which_all_was_removed() {
+fn a_sweep_continues_past_chunks_that_hold_only_tombstones() {
     let (dir, most) = (tempfile::tempdir().unwrap(), limits::STRETCH_REMOVED_MAX as u64);
     let mut index = Index::over(directory::open(EngineKind::Fjall, &dir.path().join("engine")).unwrap());
     index.put(0..3 * most + 9, Some(1));

@@ -1,4 +1,4 @@
-//! What a look at a claim reads of the engine.
+//! How many rows the evaluation of a claim reads from the engine.
 
 use semel_records::rules::key::claim::{decide, would_change};
 
@@ -10,7 +10,7 @@ fn a_replay_reads_its_head_once_and_its_body_once() {
     let (store, now) = (Records::open(engine.clone()).unwrap(), Time(1_000_001));
     let large = outcome(u8::MAX);
     assert!(large.body_bytes > limits::INLINE_BODY_BYTES_MAX);
-    // The opening takes positions 1 to 4, the sweep 5: the claim's fence is 6.
+    // The opening entry takes positions 1 to 4 and the sweep takes 5, so the claim's fence is 6.
     let commands = [claim_of(record(1), 1, None), owner(1, 6, OwnerAction::Complete(large))].map(Arc::new).into();
     for (index, entry) in (1..).zip([opening(), Entry { time: now, commands }]) {
         for applied in store.apply(Mark { index, ..Mark::default() }, Some(&entry)) {

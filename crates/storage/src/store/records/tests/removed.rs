@@ -14,7 +14,7 @@ pub(super) fn with_one_claim(engine: Arc<dyn Engine>) -> Records {
 }
 
 #[test]
-fn a_stretch_ends_among_what_was_removed_and_the_next_goes_on_there() {
+fn a_scan_chunk_can_end_among_tombstones_and_the_next_resumes_there() {
     let (dir, most) = (tempfile::tempdir().unwrap(), limits::STRETCH_REMOVED_MAX);
     let store = with_one_claim(directory::open(EngineKind::Fjall, &dir.path().join("engine")).unwrap());
     // Enough live data that the deletions below don't trigger a compaction.
@@ -38,12 +38,12 @@ fn a_stretch_ends_among_what_was_removed_and_the_next_goes_on_there() {
         store.flush().unwrap();
     }
     let emptied = |max| store.inner.write().overlay.records_of(&tenant, max).into_iter().map(|(record, _)| record);
-    assert!(emptied(2).eq(kept[..2].iter().copied().map(nth)), "as on a replica that has merged them away");
+    assert!(emptied(2).eq(kept[..2].iter().copied().map(nth)), "the result is the same as on a replica without the tombstones");
     assert!(emptied(2).eq([nth(kept[2])]));
 }
 
 #[test]
-fn what_is_due_first_is_looked_for_at_the_start_and_not_by_the_first_entry() {
+fn the_first_deadline_is_found_at_startup_and_not_by_the_first_entry() {
     let engine = Arc::new(OnDisk::new(&Arc::default(), 0));
     with_one_claim(engine.clone()).flush().unwrap();
     let store = Records::open(engine.clone()).unwrap();

@@ -1,4 +1,5 @@
-//! Feature level 4 on the overlay: expiry, migration and the end of a quarantine give the bytes of the plain state.
+//! At feature level 4, expiry, migration and the end of a quarantine give the same bytes in the overlay as in plain
+//! maps.
 
 use std::borrow::Cow;
 
@@ -24,7 +25,7 @@ fn fill(windows: &[(u32, u32)]) -> Vec<Step> {
             not_after: None,
             actor: sealed("me"),
         };
-        // The opening takes four positions, and each of these entries three.
+        // The opening entry takes four positions, and each of these entries takes three.
         let fence = 6 + 3 * u64::from(n);
         let action = if n % 4 == 3 { OwnerAction::Renew(None) } else { OwnerAction::Complete(outcome(n * 10)) };
         Step::Apply(100, vec![Logged::from(Command::Claim(claim.into())), owner(n + 1, fence, action)])

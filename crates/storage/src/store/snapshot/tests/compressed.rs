@@ -44,7 +44,7 @@ fn version_2_matches_its_golden_file() {
     let rows = [golden_rows(), vec![("d".into(), "four".repeat(50).into())]].concat();
     let ours = written(&rows, Encoding::Zstd);
     assert_eq!(read(GOLDEN).unwrap(), rows);
-    // Up to the first frame of rows: another zstd release may compress differently.
+    // Compare only up to the first frame of rows, because another zstd release may compress differently.
     assert_eq!(ours[..103], GOLDEN[..103]);
     assert_eq!(read(&ours).unwrap(), rows);
 }

@@ -1,4 +1,4 @@
-//! Nothing that was cut, flipped, added or moved is taken for a snapshot.
+//! A file with truncated, flipped, added or reordered bytes is never accepted as a snapshot.
 
 use std::path::Path;
 
@@ -31,7 +31,7 @@ fn whole() -> (FaultDisk, Vec<u8>) {
 
 fn verdict(contents: &[u8]) -> Result<(), SnapshotError> {
     let disk = FaultDisk::new();
-    disk.create_dir_all(Path::new(FILE).parent().expect("it has one")).expect("created");
+    disk.create_dir_all(Path::new(FILE).parent().expect("the path has a parent")).expect("created");
     disk.open(Path::new(FILE), Mode::CreateNew).expect("created").write_at(contents, 0).expect("written");
     read::verify(&disk, Path::new(FILE)).map(|_| ())
 }
@@ -39,11 +39,11 @@ fn verdict(contents: &[u8]) -> Result<(), SnapshotError> {
 fn damage(contents: &[u8]) -> Damage {
     match verdict(contents) {
         Err(SnapshotError::Damaged { damage, .. }) => damage,
-        other => panic!("damage was to be found, not {other:?}"),
+        other => panic!("expected damage, got {other:?}"),
     }
 }
 
-/// The frames of a file, heads included.
+/// The frames of a file, including their headers.
 fn frames(contents: &[u8]) -> Vec<Vec<u8>> {
     let mut frames = Vec::new();
     let mut rest = &contents[PREAMBLE_BYTES..];
@@ -55,7 +55,8 @@ fn frames(contents: &[u8]) -> Vec<Vec<u8>> {
     frames
 }
 
-/// A file of these frames with a footer that counts right and a total that fits: only what a test changed is wrong.
+/// A file of these frames, with a footer that has these counts and a correct checksum. Only what a test changed is
+/// wrong.
 fn sealed(frames: &[Vec<u8>], totals: Totals) -> Vec<u8> {
     let mut contents = format::preamble().to_vec();
     contents.extend(frames.concat());
@@ -78,7 +79,7 @@ fn totals_of(rows: &[(Bytes, Bytes)], chunks: u64) -> Totals {
 }
 
 #[test]
-fn a_file_cut_anywhere_is_refused() {
+fn a_file_truncated_anywhere_is_refused() {
     let (_, contents) = whole();
     for len in 0..contents.len() {
         assert_eq!(damage(&contents[..len]), Damage::Short, "cut to {len} bytes");
@@ -96,7 +97,7 @@ fn a_file_with_any_bit_flipped_is_refused() {
             kinds.insert(format!("{:?}", damage(&flipped)).split('(').next().map(str::to_owned));
         }
     }
-    assert!(kinds.len() >= 4, "flips meet the magic, lengths, ends and checksums: {kinds:?}");
+    assert!(kinds.len() >= 4, "flips cause magic, length, truncation and checksum errors: {kinds:?}");
 }
 
 #[test]
@@ -114,7 +115,7 @@ fn zeros_in_place_of_a_part_are_refused() {
         let to = (from + 16).min(contents.len());
         zeroed[from..to].fill(0);
         if zeroed != contents {
-            verdict(&zeroed).expect_err("zeros are no data");
+            verdict(&zeroed).expect_err("zeroed bytes are damage");
         }
     }
 }
@@ -129,7 +130,7 @@ fn a_chunk_lost_repeated_or_moved_is_refused() {
         order.iter().for_each(|place| bytes.extend(&all[*place]));
         bytes
     };
-    verdict(&rebuilt(&[0, 1, 2, 3, 4])).expect("in order it is the file itself");
+    verdict(&rebuilt(&[0, 1, 2, 3, 4])).expect("the original order is valid");
     assert_eq!(damage(&rebuilt(&[0, 1, 3, 4])), Damage::Total);
     assert_eq!(damage(&rebuilt(&[0, 1, 2, 2, 3, 4])), Damage::Order);
     assert_eq!(damage(&rebuilt(&[0, 2, 1, 3, 4])), Damage::Order);
@@ -140,11 +141,11 @@ fn a_chunk_lost_repeated_or_moved_is_refused() {
 }
 
 #[test]
-fn a_footer_that_counts_something_else_is_refused() {
+fn a_footer_with_wrong_counts_is_refused() {
     let (_, contents) = whole();
     let all = frames(&contents);
     let right = totals_of(&rows(9, 5), 3);
-    verdict(&sealed(&all[..4], right)).expect("with the right counts it is the file itself");
+    verdict(&sealed(&all[..4], right)).expect("the right counts are valid");
     for wrong in [
         Totals { rows: right.rows + 1, ..right },
         Totals { chunks: right.chunks - 1, ..right },
@@ -202,7 +203,7 @@ fn a_newer_version_is_not_damage() {
 }
 
 #[test]
-fn an_error_is_the_last_that_is_read() {
+fn the_row_iterator_ends_after_an_error() {
     let (disk, contents) = whole();
     disk.flip_bit(FILE, contents.len() as u64 - 1, 0);
     let mut rows = read::SnapshotRows::open(&disk, Path::new(FILE)).expect("the header is whole");
@@ -210,7 +211,7 @@ fn an_error_is_the_last_that_is_read() {
     assert!(rows.next().is_none());
 }
 
-/// A file of any content, with checksums of its frames that fit: it is refused, or it is the one that was written.
+/// Fuzzes a file whose frame checksums are fixed up. It is either refused or identical to the one that was written.
 #[test]
 fn fuzz_snapshot() {
     let (_, contents) = whole();
@@ -219,7 +220,8 @@ fn fuzz_snapshot() {
         while let Some(head) = bytes.get(at..at + FRAME_HEAD_BYTES) {
             let length = u32::from_le_bytes(head[..4].try_into().expect("four bytes")) as usize;
             let end = at.saturating_add(FRAME_HEAD_BYTES).saturating_add(length).min(bytes.len());
-            // A length that lies is put right half of the time: what stands behind it is reached then.
+            // A length that runs past the end is corrected half of the time, so that the fuzzer reaches the code after
+            // that check.
             if length.is_multiple_of(2) || end < bytes.len() {
                 format::end_frame(&mut bytes[at..end]);
             }
@@ -230,7 +232,7 @@ fn fuzz_snapshot() {
     target.run(frames_mended, |bytes| {
         let found = verdict(bytes);
         // The footer's checksum is over the whole file.
-        assert!(found.is_err() || bytes == contents, "another file is taken for a snapshot");
+        assert!(found.is_err() || bytes == contents, "a modified file was accepted");
         found.is_ok()
     });
 }

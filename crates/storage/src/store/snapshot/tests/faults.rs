@@ -1,5 +1,5 @@
-//! The disk fails at each call in turn, and the machine crashes there. A good file from before stays good, and one that was
-//! promised is found.
+//! Fault injection: each disk call fails in turn, and the machine crashes there. The previous good file stays good, and
+//! a snapshot that was reported as written survives.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::disk::{
     fault::{Crash, Failure, FaultDisk},
 };
 
-/// Does `attempt` on a disk that fails at its `nth` call, for every `nth`, in every way, and crashes afterwards in every way.
+/// Runs `attempt` with each disk call failing in turn, for each kind of failure and each kind of crash afterwards.
 fn at_every_call(attempt: impl Fn(&Arc<SnapshotStore>) -> Result<Snapshot, SnapshotError>) {
     let mut sites = 0;
     for failure in [Failure::Eio, Failure::Enospc] {
@@ -31,7 +31,7 @@ fn at_every_call(attempt: impl Fn(&Arc<SnapshotStore>) -> Result<Snapshot, Snaps
             }
             disk.heal();
             sites += 1;
-            assert_eq!(loaded(&store, &before).expect("what was good is good"), rows(40, 10), "call {nth}");
+            assert_eq!(loaded(&store, &before).expect("the previous snapshot is intact"), rows(40, 10), "call {nth}");
             for crash in [Crash::LoseUnsynced, Crash::KeepUnsynced, Crash::Tear(nth), Crash::Tear(nth + 1000)] {
                 let disk = disk.crashed(crash);
                 let store = open(&disk).expect("opened after the crash");
@@ -40,7 +40,7 @@ fn at_every_call(attempt: impl Fn(&Arc<SnapshotStore>) -> Result<Snapshot, Snaps
                 assert_eq!(loaded(&store, &newest).expect("loaded"), rows(40, index), "call {nth}, {crash:?}");
                 assert!(index == 10 || index == 20);
                 if result.is_ok() {
-                    assert_eq!(index, 20, "call {nth}, {crash:?}: what was promised is there");
+                    assert_eq!(index, 20, "call {nth}, {crash:?}: a snapshot that was reported as written survives");
                 }
                 store.verify_all().expect("read");
                 let left = disk.paths();
@@ -57,7 +57,7 @@ fn a_build_survives_a_failure_at_every_call() {
 }
 
 #[test]
-fn a_delivery_survives_a_failure_at_every_call() {
+fn a_transfer_survives_a_failure_at_every_call() {
     let source = FaultDisk::new();
     let sender = open(&source).expect("opened");
     let contents = source.contents(build(&sender, 20).expect("built").path).expect("there");
@@ -79,7 +79,7 @@ fn a_failed_sync_is_a_failed_snapshot() {
         disk.fail(call, 0, Failure::Eio);
         build(&store, 20).expect_err("not durable");
         assert_eq!(store.newest_verified().expect("read").expect("one").meta.index, 10, "{call:?}");
-        assert_eq!(store.older_verified_index(), None, "{call:?}: the log forgets nothing for it");
+        assert_eq!(store.older_verified_index(), None, "{call:?}: the log may not be purged");
     }
 }
 
@@ -103,7 +103,7 @@ fn a_crash_before_the_rename_leaves_the_older_file_alone() {
     build(&store, 10).expect("built");
     disk.fail(Call::Rename, 0, Failure::Eio);
     disk.fail(Call::Remove, 0, Failure::Eio);
-    build(&store, 20).expect_err("it has no name");
+    build(&store, 20).expect_err("the rename failed");
     assert_eq!(disk.paths().len(), 2, "the temporary file is still there");
     disk.crash(Crash::KeepUnsynced);
     let store = open(&disk).expect("opened");

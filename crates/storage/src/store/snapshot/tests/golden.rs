@@ -1,4 +1,4 @@
-//! Version 1, byte for byte: what was released can be read for ever, and the picture in `FORMAT.md` is the file.
+//! Golden files of version 1: the released format stays readable, and the example in `FORMAT.md` matches it.
 
 use std::path::Path;
 

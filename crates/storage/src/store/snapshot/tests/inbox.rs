@@ -1,4 +1,4 @@
-//! Transfers that resume.
+//! Resumable snapshot transfers.
 
 use semel_core::limits::DISK_PIECE_BYTES;
 
@@ -16,7 +16,7 @@ fn source(value_bytes: usize) -> (FileId, Vec<u8>) {
     (FileId::of(&store, &snapshot).unwrap(), disk.contents(&snapshot.path).unwrap())
 }
 
-/// Sends what is missing of `bytes`, and returns where that began.
+/// Sends the part of `bytes` that the inbox lacks, and returns the offset at which that began.
 fn send(inbox: &Inbox, id: FileId, bytes: &[u8]) -> u64 {
     let start = inbox.resume(id).unwrap();
     for (piece, offset) in bytes[start as usize..].chunks(DISK_PIECE_BYTES).zip((start..).step_by(DISK_PIECE_BYTES)) {

@@ -1,4 +1,4 @@
-//! From an engine to a file to a peer to an engine; and which files are kept.
+//! The life cycle of a snapshot: building, sending, loading and retention.
 
 use std::{path::Path, sync::Arc};
 
@@ -51,7 +51,7 @@ fn a_state_goes_through_file_and_peer_unchanged() {
     assert_eq!(receiver.newest_verified().expect("read"), Some(received));
 }
 
-/// The log's syncs wait behind whatever the disk has not taken yet.
+/// The log's syncs would have to wait for any unsynced data.
 #[test]
 fn a_large_file_is_synced_as_it_grows() {
     let most = DISK_UNSYNCED_BYTES_MAX + 2 * SNAPSHOT_CHUNK_BYTES as u64;
@@ -91,7 +91,7 @@ fn a_large_state_is_cut_into_chunks_and_pieces() {
 }
 
 #[test]
-fn local_keys_stay_at_home() {
+fn node_local_keys_are_left_out_of_snapshots() {
     let disk = FaultDisk::new();
     let store = open(&disk).expect("opened");
     let engine = engine_with(&rows(3, 1));
@@ -115,7 +115,7 @@ fn two_good_files_are_kept_and_the_log_keeps_what_the_older_needs() {
     let store = open(&disk).expect("opened");
     assert_eq!(store.newest_verified().expect("read"), None);
     build(&store, 10).expect("built");
-    assert_eq!(store.older_verified_index(), None, "one file alone lets nothing be forgotten");
+    assert_eq!(store.older_verified_index(), None, "one file doesn't allow purging the log");
     build(&store, 20).expect("built");
     assert_eq!(store.older_verified_index(), Some(10));
     build(&store, 30).expect("built");
@@ -127,7 +127,7 @@ fn two_good_files_are_kept_and_the_log_keeps_what_the_older_needs() {
 }
 
 #[test]
-fn files_found_at_start_count_once_they_were_read() {
+fn files_found_at_startup_count_only_once_verified() {
     let disk = FaultDisk::new();
     let store = open(&disk).expect("opened");
     build(&store, 10).expect("built");
@@ -142,7 +142,7 @@ fn files_found_at_start_count_once_they_were_read() {
 }
 
 #[test]
-fn a_damaged_newest_file_gives_way_to_the_older_one() {
+fn a_damaged_newest_file_falls_back_to_the_older_one() {
     let disk = FaultDisk::new();
     let store = open(&disk).expect("opened");
     let older = build(&store, 10).expect("built");
@@ -167,13 +167,13 @@ fn the_last_files_are_kept_even_if_they_are_damaged() {
     store.verify_all().expect("read");
     assert_eq!(store.newest_verified().expect("read"), None);
     assert!(store.list().iter().all(|(_, condition)| matches!(condition, Condition::Bad(_))));
-    assert_eq!(names(&disk).len(), 2, "there is nothing better");
+    assert_eq!(names(&disk).len(), 2, "damaged files stay while there is no good one");
     build(&store, 30).expect("built");
-    assert_eq!(names(&disk).len(), 1, "now there is");
+    assert_eq!(names(&disk).len(), 1, "they are deleted once there is a good one");
 }
 
 #[test]
-fn damage_that_shows_while_loading_leaves_no_whole_engine() {
+fn damage_found_while_loading_leaves_the_engine_marked_incomplete() {
     let disk = FaultDisk::new();
     let store = open(&disk).expect("opened");
     let older = build(&store, 10).expect("built");
@@ -182,12 +182,12 @@ fn damage_that_shows_while_loading_leaves_no_whole_engine() {
     let engine = MemoryEngine::new();
     let failed = store.load(&newest, &engine, b"key-000000", []);
     assert!(matches!(failed, Err(SnapshotError::Damaged { .. })), "{failed:?}");
-    assert_eq!(engine.get(b"key-000000").expect("read"), None, "the key that makes it whole is not there");
+    assert_eq!(engine.get(b"key-000000").expect("read"), None, "the key that marks a complete load is missing");
     assert_eq!(store.newest_verified().expect("read"), Some(older));
 }
 
 #[test]
-fn a_file_that_cannot_be_read_is_passed_over_and_not_deleted() {
+fn an_unreadable_file_is_skipped_but_not_deleted() {
     let disk = FaultDisk::new();
     let store = open(&disk).expect("opened");
     let older = build(&store, 10).expect("built");
@@ -222,7 +222,7 @@ fn a_file_of_another_cluster_or_a_newer_release_stops_the_start() {
 }
 
 #[test]
-fn a_file_under_another_index_is_not_believed() {
+fn a_file_whose_name_and_header_disagree_is_rejected() {
     let disk = FaultDisk::new();
     write_file(&disk, format!("{DIR}/snapshot-{:020}-{:08}.semel", 90, 1), &meta(30), &rows(3, 1), 100);
     let store = open(&disk).expect("opened");
@@ -230,7 +230,7 @@ fn a_file_under_another_index_is_not_believed() {
 }
 
 #[test]
-fn pieces_out_of_turn_too_long_or_too_many_are_refused() {
+fn misplaced_oversized_or_surplus_pieces_are_refused() {
     let disk = FaultDisk::new();
     let store = open(&disk).expect("opened");
     let contents = disk.contents(build(&store, 5).expect("built").path).expect("there");
@@ -250,7 +250,7 @@ fn pieces_out_of_turn_too_long_or_too_many_are_refused() {
 }
 
 #[test]
-fn a_damaged_or_foreign_delivery_is_not_kept() {
+fn a_damaged_or_foreign_transfer_is_deleted() {
     let (here, there) = (FaultDisk::new(), FaultDisk::new());
     let sender = open(&here).expect("opened");
     let built = build(&sender, 5).expect("built");
@@ -288,7 +288,7 @@ fn rows_and_meta_beyond_their_bounds_are_refused() {
 }
 
 #[test]
-fn an_empty_state_is_a_state() {
+fn an_empty_state_round_trips() {
     let disk = FaultDisk::new();
     let store = open(&disk).expect("opened");
     let snapshot = store.build(&meta(1), engine_with(&[]).snapshot().expect("a view")).expect("built");
@@ -297,7 +297,7 @@ fn an_empty_state_is_a_state() {
 }
 
 #[test]
-fn names_that_are_not_ours_are_left_alone() {
+fn unrelated_files_are_left_alone() {
     let disk = FaultDisk::new();
     disk.create_dir_all(Path::new(DIR)).expect("created");
     for name in ["notes.txt", "snapshot-7-1.semel", "snapshot-+0000000000000000007-00000001.semel"] {
@@ -313,7 +313,7 @@ fn names_that_are_not_ours_are_left_alone() {
 }
 
 #[test]
-fn an_inspection_prints_all_of_it_and_says_that_it_is_whole() {
+fn an_inspection_prints_the_file_and_whether_it_is_intact() {
     let disk = FaultDisk::new();
     let store = open(&disk).expect("opened");
     let built = build(&store, 7).expect("built");

@@ -1,4 +1,4 @@
-//! Files that rot after they were verified.
+//! Bit rot: files that are corrupted after they were verified.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ use super::{
 use crate::disk::fault::FaultDisk;
 
 #[test]
-fn a_file_that_rots_is_found_deleted_and_missed() {
+fn a_scrub_finds_and_deletes_a_corrupt_file_and_asks_for_a_replacement() {
     let disk = FaultDisk::new();
     let store = open(&disk).expect("opened");
     let older = build(&store, 10).expect("built");
@@ -27,12 +27,12 @@ fn a_file_that_rots_is_found_deleted_and_missed() {
     assert!(store.scrub(Which::All).all(|step| step.is_ok()));
     assert!(store.is_one_lost());
     assert_eq!(store.newest_verified().expect("read"), Some(older.clone()));
-    assert_eq!(store.older_verified_index(), None, "nothing is purged on account of one");
-    assert_eq!(disk.contents(&newest.path), None, "a good one is beside it");
+    assert_eq!(store.older_verified_index(), None, "one file doesn't allow purging the log");
+    assert_eq!(disk.contents(&newest.path), None, "it is deleted, because there is a good one");
     build(&store, 21).expect("built");
     assert!(!store.is_one_lost());
     assert_eq!(store.older_verified_index(), Some(10));
-    // The last good one stays under its name, for whoever wants to look at it.
+    // If all files are damaged, they are kept for inspection.
     for (path, _) in store.list() {
         assert!(disk.flip_bit(&path, 100, 3));
     }
@@ -65,14 +65,14 @@ fn a_start_reads_only_the_file_that_it_may_need() {
     let store = open(&disk).expect("opened");
     assert_eq!(store.newest_presumed(Some(20)).expect("read"), Some(newest.clone()));
     assert_eq!((store.newest_bytes(), store.older_verified_index()), (newest.bytes, None));
-    // A member to which it was sent could not use it.
+    // A peer that received the file has rejected it.
     store.verify_again(&newest).expect("read");
     assert!(store.is_one_lost());
     assert_eq!(store.newest_presumed(Some(20)).expect("read"), Some(older));
 }
 
 #[test]
-fn a_large_file_is_read_in_steps_also_beside_a_prune() {
+fn a_large_file_is_scrubbed_in_steps_and_may_be_pruned_meanwhile() {
     let disk = FaultDisk::new();
     let wide: Vec<_> =
         rows(40, 3).into_iter().map(|(key, _)| (key, vec![7; SNAPSHOT_CHUNK_BYTES / 8].into())).collect();
@@ -88,12 +88,12 @@ fn a_large_file_is_read_in_steps_also_beside_a_prune() {
     for index in [6, 7] {
         build(&store, index).expect("built");
     }
-    assert!(pass.all(|step| step.is_ok()), "what was deleted meanwhile is no damage");
+    assert!(pass.all(|step| step.is_ok()), "a file that was deleted meanwhile is not damaged");
     assert!(!store.is_one_lost());
 }
 
 #[test]
-fn files_of_a_stopped_node_are_judged_one_by_one() {
+fn files_of_a_stopped_node_are_verified_separately() {
     let disk = FaultDisk::new();
     let store = open(&disk).expect("opened");
     let older = build(&store, 10).expect("built");
