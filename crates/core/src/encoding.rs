@@ -9,7 +9,7 @@ use bincode::{
 
 use crate::id::{ClusterId, DiskId, Fence, KeyedHash, LineageId, Operation, Position, Tenant, Time, Uuid};
 
-/// Implements both decoders and the encoder of a type by way of a simpler one.
+/// Implements bincode's `Encode`, `Decode` and `BorrowDecode` for a type by converting it to and from a simpler one.
 #[macro_export]
 macro_rules! encoded_as {
     ($Type:ty, $As:ty, $to:expr, $from:expr) => {
@@ -43,11 +43,12 @@ encoded_as!(Operation, String, |o| o.as_str().to_owned(), |v| {
     Operation::parse(&v).map_err(|_| DecodeError::Other("not an operation"))
 });
 
-/// Reads a length and so many bytes, and makes something of them where they lie: a lying length allocates nothing.
+/// Reads a length-prefixed byte string, and passes it to `make` without copying it. So a corrupt length allocates
+/// nothing.
 pub fn in_place<D: Decoder, T>(decoder: &mut D, make: impl FnOnce(&[u8]) -> T) -> Result<T, DecodeError> {
     let length = usize::try_from(u64::decode(decoder)?).map_err(|_| DecodeError::LimitExceeded)?;
     decoder.claim_bytes_read(length)?;
-    // Not `ok_or`, here and below: an error that is made in vain is dropped by a call, for every field.
+    // Not `ok_or`, here and below: it would build and drop an unused error for every field, which costs a call.
     let Some(made) = decoder.reader().peek_read(length).map(make) else {
         return Err(DecodeError::UnexpectedEnd { additional: length });
     };

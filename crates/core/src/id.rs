@@ -1,4 +1,4 @@
-//! Names of records and nodes, parsed once at the edge: what holds a value of these types is well formed.
+//! Identifier types for records and nodes. They are validated when they are parsed, so every value is well formed.
 
 mod guessable;
 
@@ -22,7 +22,7 @@ pub enum IdError {
     Empty {
         /// The part of the identity.
         part: &'static str,
-        /// Its longest length.
+        /// The maximum length, in bytes.
         bytes_max: usize,
     },
     /// Too long.
@@ -32,7 +32,7 @@ pub enum IdError {
         part: &'static str,
         /// The length found.
         bytes: usize,
-        /// Its longest length.
+        /// The maximum length, in bytes.
         bytes_max: usize,
     },
     /// A character outside the part's alphabet.
@@ -79,7 +79,7 @@ macro_rules! text_id {
     ($(#[$doc:meta])* $Name:ident, $part:literal, $min:expr, $max:expr, $alphabet:literal, $allowed:expr) => {
         $(#[$doc])*
         ///
-        /// Ordered as in the keys of the store, where the length stands before the text: the shorter first.
+        /// Sorts like the store's keys, which start with the length: shorter names come first.
         #[derive(Clone)]
         pub struct $Name(Arc<str>);
 
@@ -105,7 +105,7 @@ macro_rules! text_id {
             }
         }
 
-        // One name is compared with itself far more often than with another: most of the time it is the same text.
+        // Most comparisons are between clones of one `Arc`, so check the pointers first.
         impl PartialEq for $Name {
             #[inline]
             fn eq(&self, other: &Self) -> bool {
@@ -141,7 +141,7 @@ macro_rules! text_id {
 }
 
 text_id!(
-    /// The owner of a name space of records, from the credential: 1..=64 bytes of `[a-z0-9._-]`.
+    /// The owner of a namespace of records, taken from the credential: 1..=64 bytes of `[a-z0-9._-]`.
     Tenant,
     "tenant",
     1,
@@ -178,8 +178,8 @@ text_id!(
 );
 
 impl Tenant {
-    /// The tenant that stands in a log or a store, if these bytes are one. It is most often the one before again: then both are
-    /// one copy, which takes no allocation and is compared by its address.
+    /// Parses a tenant from stored bytes. It is usually the same as in the previous call on this thread. That one is
+    /// then cloned, which avoids an allocation and makes comparisons a pointer check.
     pub fn from_stored(bytes: &[u8]) -> Option<Self> {
         thread_local!(static LAST: RefCell<Option<Tenant>> = const { RefCell::new(None) });
         LAST.with_borrow_mut(|last| {
@@ -203,7 +203,7 @@ impl fmt::Debug for Operation {
     }
 }
 
-// Keys and principals are the callers' secrets: logs and panics show their length alone.
+// Keys and principals are callers' secrets, so logs and panics show only their length.
 impl fmt::Debug for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Principal({} bytes)", self.0.len())
@@ -216,21 +216,22 @@ impl fmt::Debug for Key {
     }
 }
 
-/// What binds a caller's intent: (tenant, principal, operation, key).
+/// The identity of a record: (tenant, principal, operation, key).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RecordId {
-    /// Whose name space.
+    /// The namespace.
     pub tenant: Tenant,
-    /// Which end user, may be empty.
+    /// The end user, which may be empty.
     pub principal: Principal,
-    /// Which operation.
+    /// The operation.
     pub operation: Operation,
-    /// Which intent.
+    /// The idempotency key.
     pub key: Key,
 }
 
 impl RecordId {
-    /// The four parts, each behind its length (u32 big-endian), so that no two identities share their bytes.
+    /// The four parts, each prefixed with its length (u32 big-endian), so that different identities have different
+    /// bytes.
     pub fn joined(&self) -> Vec<u8> {
         let parts = [self.tenant.as_str(), self.principal.as_str(), self.operation.as_str(), self.key.as_str()];
         let mut bytes = Vec::with_capacity(parts.iter().map(|p| p.len() + 4).sum());
@@ -260,7 +261,7 @@ impl RecordId {
     }
 }
 
-/// Appends a part behind its length (u32 big-endian), as everywhere that parts are joined.
+/// Appends a part, prefixed with its length (u32 big-endian). This is what *joined* means in all formats.
 pub fn join(bytes: &mut Vec<u8>, part: &[u8]) {
     let length = u32::try_from(part.len()).expect("joined parts are bounded by limits far below 4 GiB");
     bytes.extend_from_slice(&length.to_be_bytes());
@@ -272,7 +273,7 @@ pub fn join_absent(bytes: &mut Vec<u8>) {
     bytes.extend_from_slice(&u32::MAX.to_be_bytes());
 }
 
-/// A u64 that grows by one for every sweep and every command of the replicated state; 0 before init.
+/// A logical clock of the replicated state. Every sweep and every command increments it, and it is 0 before init.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position(pub u64);
 
@@ -287,33 +288,33 @@ impl Fence {
     }
 }
 
-/// Parses `0|[1-9][0-9]*` up to u64, the one spelling of a u64 in JSON and on the command line.
+/// Parses `0|[1-9][0-9]*` up to u64, the only accepted form of a u64 in JSON and on the command line.
 pub fn parse_decimal(text: &str) -> Option<u64> {
     let canonical = text == "0" || (!text.starts_with('0') && text.bytes().all(|b| b.is_ascii_digit()));
     if canonical { text.parse().ok() } else { None }
 }
 
-/// Cluster time, or a time of the wire: milliseconds since 1970-01-01T00:00:00Z.
+/// Cluster time, or a time in the API: milliseconds since 1970-01-01T00:00:00Z.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time(pub u64);
 
 impl Time {
-    /// This time and `ms` more; saturates at the end of time.
+    /// Adds milliseconds, saturating on overflow.
     pub fn plus_ms(self, ms: u64) -> Self {
         Self(self.0.saturating_add(ms))
     }
 
-    /// This time and `s` seconds more; saturates at the end of time.
+    /// Adds seconds, saturating on overflow.
     pub fn plus_s(self, s: u32) -> Self {
         self.plus_ms(u64::from(s) * 1000)
     }
 
-    /// Milliseconds from `earlier` to this time, 0 where it is not earlier.
+    /// The milliseconds from `earlier` to this time, or 0 if `earlier` is later.
     pub fn since_ms(self, earlier: Time) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 
-    /// In RFC 3339, with milliseconds; what lies beyond its years is written as their end.
+    /// Formats it as RFC 3339 with milliseconds. Later times are clamped to the end of the year 9999.
     pub fn text(self) -> String {
         let ms = self.0.min(limits::TIME_S_MAX * 1000 + 999);
         let at = time::UtcDateTime::UNIX_EPOCH + std::time::Duration::from_millis(ms);
@@ -334,7 +335,7 @@ impl fmt::Display for Fence {
     }
 }
 
-/// The number of a node, chosen by the operator and never used again: at least 1.
+/// A node's id, which is at least 1. The operator chooses it, and it is never reused.
 pub type NodeId = u64;
 
 macro_rules! drawn_id {
@@ -343,14 +344,14 @@ macro_rules! drawn_id {
         #[derive(Clone, Copy, Default, PartialEq, Eq)]
         pub struct $Name(pub [u8; 16]);
 
-        // As one number: bytes would have their length hashed first.
+        // Hash it as one number, because hashing an array would hash its length too.
         impl Hash for $Name {
             fn hash<H: Hasher>(&self, state: &mut H) {
                 state.write_u128(u128::from_le_bytes(self.0));
             }
         }
 
-        // As the bytes are ordered. They are random, so the first half nearly always decides.
+        // The same order as the bytes have. They are random, so the first half nearly always decides.
         impl Ord for $Name {
             #[inline]
             fn cmp(&self, other: &Self) -> Ordering {
@@ -391,23 +392,26 @@ macro_rules! drawn_id {
 }
 
 drawn_id!(
-    /// 16 random bytes made at init and kept by every restore: the cluster's descent.
+    /// 16 random bytes that are generated at init and preserved by restores. They identify a cluster and all its
+    /// restored successors.
     LineageId
 );
 drawn_id!(
-    /// 16 random bytes made at init and drawn anew by every restore: the incarnation.
+    /// 16 random bytes that are generated at init and again by every restore. They identify one incarnation of a
+    /// cluster.
     ClusterId
 );
 drawn_id!(
-    /// 16 random bytes of one data directory.
+    /// 16 random bytes that identify one data directory.
     DiskId
 );
 drawn_id!(
-    /// The first 16 bytes of an HMAC-SHA-256 under the tenant's index key: of a record's identity or of an operation.
+    /// The hash of a record's identity or of an operation: the first 16 bytes of an HMAC-SHA-256 under the tenant's
+    /// index key.
     KeyedHash
 );
 drawn_id!(
-    /// A UUID by value: an attempt of a claim or a request of a verdict.
+    /// A UUID, compared by value. It identifies a claim's attempt or a verdict's request.
     Uuid
 );
 
@@ -431,10 +435,10 @@ impl Uuid {
     }
 }
 
-/// Where the two digits of each byte stand in the 36 characters of a UUID.
+/// The offset of each byte's two digits in the 36 characters of a UUID.
 const UUID_DIGITS_AT: [usize; 16] = [0, 2, 4, 6, 9, 11, 14, 16, 19, 21, 24, 26, 28, 30, 32, 34];
 
-/// Two lower-case digits: ids are shown in every answer, and formatting them one byte at a time would show in a profile.
+/// A byte's two lower-case digits. Every response has ids, and `format!` for each byte would show in a profile.
 fn hex_digits(byte: u8) -> [u8; 2] {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     [DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]]
@@ -471,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn joined_parts_never_meet() {
+    fn joined_identities_are_unambiguous_and_round_trip() {
         assert_ne!(id("a.b", "c").joined(), id("a", "b.c").joined());
         let whole = id("acme", "k-1");
         assert_eq!(RecordId::from_joined(&whole.joined()), Some(whole.clone()));
@@ -481,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_hold_their_rules() {
+    fn identity_parts_are_validated() {
         assert!(Tenant::parse("A").unwrap_err().to_string().contains("lower-case"));
         assert!(Tenant::parse("").is_err() && Tenant::parse(&"a".repeat(65)).is_err());
         assert!(Tenant::parse(&"a".repeat(64)).is_ok() && Principal::parse("").is_ok());

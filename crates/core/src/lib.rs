@@ -3,7 +3,7 @@
 //! Internal to Semel: depend on the `semel` crate instead.
 #![warn(unreachable_pub)]
 
-// First, for its macro.
+// Declared first, so that the other modules can use its macro.
 #[cfg(not(feature = "planted"))]
 #[macro_use]
 #[cfg_attr(test, allow(unreachable_pub))]

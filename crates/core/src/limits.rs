@@ -1,5 +1,7 @@
-//! Every number that bounds something, with its unit last. What `apply` uses is written into the replicated state at
-//! init from here (the state machine reads the state, never this module).
+//! Limits, timeouts and defaults. A constant's name includes its unit.
+//!
+//! The state machine never reads this module. The limits that it uses are copied into the replicated state at init, so
+//! that replicas of different releases agree on them.
 
 mod access;
 mod console;
@@ -25,7 +27,7 @@ pub use proxy::*;
 pub use requests::*;
 pub use storage::*;
 
-// Identity (shape, judged at the edge).
+// Identities, validated when a request is parsed.
 
 /// Longest tenant, bytes.
 pub const TENANT_BYTES_MAX: usize = 64;
@@ -36,13 +38,13 @@ pub const OPERATION_BYTES_MAX: usize = 128;
 /// Longest key, bytes.
 pub const KEY_BYTES_MAX: usize = 255;
 
-// Requests (shape, judged at the edge).
+// Requests, validated when they are parsed.
 
 /// Largest HTTP body and gRPC message, bytes.
 pub const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// Most items of a batch.
 pub const BATCH_ITEMS_MAX: usize = 256;
-/// Most fingerprints of a claim, each of another scheme.
+/// Most fingerprints of a claim. Each must use a different scheme.
 pub const FINGERPRINTS_MAX: usize = 4;
 /// Most labels of a claim.
 pub const LABELS_MAX: usize = 16;
@@ -62,7 +64,7 @@ pub const SERVICES_MAX: usize = 16;
 pub const FORMER_IDENTITIES_MAX: usize = 32;
 /// Largest kept request, bytes.
 pub const KEPT_REQUEST_BYTES_MAX: usize = 64 << 10;
-/// Largest decoded outcome body that any policy can allow, bytes: what fits a request in base64.
+/// Largest decoded outcome body that any policy can allow, bytes. In base64, it must fit a request.
 pub const OUTCOME_BYTES_MAX: u32 = 3 << 20;
 /// Most headers of an outcome.
 pub const OUTCOME_HEADERS_MAX: usize = 64;
@@ -78,28 +80,28 @@ pub const ACTOR_BYTES_MAX: usize = 128;
 pub const PAGE_SIZE_DEFAULT: u32 = 100;
 /// Largest page of a list; larger ones are clamped.
 pub const PAGE_SIZE_MAX: u32 = 1000;
-/// Latest time of the wire, s: the end of the year 9999, beyond which RFC 3339 can't write one.
+/// Latest time in the API, s: the end of the year 9999, which is the last that RFC 3339 can express.
 pub const TIME_S_MAX: u64 = 253_402_300_799;
-/// Records that one page examines at most before it ends short with a cursor.
+/// Most records that one list call examines before it returns a short page with a cursor.
 pub const PAGE_EXAMINED_MAX: usize = 10_000;
 
 // JSON and fingerprints.
 
-/// Arrays and objects within each other that a JSON value may have.
+/// Deepest nesting of arrays and objects in a JSON value.
 pub const JSON_DEPTH_MAX: usize = 64;
-/// How many more levels a request body may have around a caller's own value: body, items, item, command.
+/// Extra levels that a request body may have around a caller's own value: body, items, item, command.
 pub const JSON_ENVELOPE_DEPTH: usize = 4;
-/// Members of an object that is read field by field. No object of the API has half as many fields.
+/// Most members of an object that is read field by field. No object of the API has half as many.
 pub const JSON_FIELDS_MAX: usize = 64;
-/// Bytes of an unknown field's name up to which a message shows it and looks for what was meant.
+/// Longest name of an unknown field that an error shows and suggests a correction for, bytes.
 pub const JSON_HINT_NAME_BYTES_MAX: usize = 40;
-/// JSON pointers that can be left out of one fingerprint.
+/// Most JSON pointers that one fingerprint can ignore.
 pub const FINGERPRINT_IGNORE_MAX: usize = 16;
-/// Decimal digits of an integer in canonical JSON.
+/// Most digits of an integer in canonical JSON.
 pub const FINGERPRINT_INTEGER_DIGITS_MAX: usize = 1024;
-/// Canonical text is hashed in pieces of about so many bytes: all of it need not be in memory.
+/// Canonical text is hashed in pieces of about this many bytes, so that it needn't all be in memory.
 pub const CANONICAL_PIECE_BYTES: usize = 16 << 10;
-/// Differences between two requests that are listed.
+/// Most differences between two requests that are listed.
 pub const FINGERPRINT_DIFFERENCES_MAX: usize = 1000;
 
 const _: () = assert!(JSON_FIELDS_MAX <= u64::BITS as usize, "the fields taken are the bits of a u64");
@@ -128,254 +130,255 @@ pub const REPLAY_S_MAX_DEFAULT: u32 = 366 * 24 * 3600;
 pub const EVIDENCE_S_MAX_DEFAULT: u32 = 10 * 366 * 24 * 3600;
 /// Largest outcome body under the default policy, bytes.
 pub const OUTCOME_BYTES_MAX_DEFAULT: u32 = 1 << 20;
-/// Indeterminate records of a tenant under the default policy.
+/// Most indeterminate records of a tenant under the default policy.
 pub const INDETERMINATE_MAX_DEFAULT: u64 = 1_000_000;
-/// How long after its lease an owner may still send, under the default policy, ms.
+/// How long after its lease has ended an owner's effect may still happen, under the default policy, ms.
 pub const EFFECT_MS_MAX_DEFAULT: u32 = 60_000;
 
 // ---- Credentials ----
 
-/// Tokens of a token file.
+/// Most tokens in a token file.
 pub const FILE_TOKENS_MAX: usize = 1000;
 /// Shortest token of a token file, bytes.
 pub const FILE_TOKEN_BYTES_MIN: usize = 16;
 /// Longest token of a token file, bytes.
 pub const FILE_TOKEN_BYTES_MAX: usize = 256;
-/// Patterns of operations that a credential can have.
+/// Most operation patterns of a credential.
 pub const OPERATION_PATTERNS_MAX: usize = 32;
-/// Tokens of the log that a tenant can have, and the cluster beside its tenants.
+/// Most tokens in the replicated state for each tenant, and for the cluster itself.
 pub const TOKENS_PER_TENANT_MAX: u32 = 1000;
-/// Tokens of the log at all.
+/// Most tokens in the replicated state in total.
 pub const TOKENS_MAX: u32 = 10_000;
-/// How long a token is good by default, s.
+/// Default lifetime of a token, s.
 pub const TOKEN_TTL_S_DEFAULT: u32 = 90 * 24 * 3600;
-/// The longest that can be chosen for it, s.
+/// Longest lifetime of a token, s.
 pub const TOKEN_TTL_S_MAX: u32 = 366 * 24 * 3600;
-/// How long a token that has ended is kept, ms.
+/// How long an expired or revoked token is kept, ms.
 pub const TOKEN_KEPT_MS: u64 = 30 * 24 * 3600 * 1000;
-/// How often it is looked for tokens that ended so long ago, s.
+/// How often the leader deletes tokens that are past `TOKEN_KEPT_MS`, s.
 pub const TOKENS_LOOKED_S: u64 = 3600;
-/// Tokens that are dropped at once.
+/// Most tokens that are deleted at once.
 pub const TOKENS_DROPPED_MAX: usize = 1000;
-/// A node that has been out of touch with its leader for so long ends what only listens, ms: it may not have heard that a
-/// token was revoked. Touch is lost after `HELLO_FRESH_MS`; both together stay below 5 s.
+/// A node that has had no contact with its leader for this long ends its open streams and waits, because it may have
+/// missed a token's revocation, ms. Contact counts as lost after `HELLO_FRESH_MS`, and the sum stays below 5 s.
 pub const CUT_OFF_MS: u64 = 1000;
-/// How often certificates and the token file are looked at by default, s.
+/// Default interval at which certificates and the token file are checked for changes, s.
 pub const RELOAD_S_DEFAULT: u64 = 10;
-/// What can be chosen for it, s.
+/// Allowed range of the reload interval, s.
 pub const RELOAD_S: RangeInclusive<u64> = 1..=3600;
-/// How old an encrypted connection gets by default, s.
+/// Default maximum age of a TLS connection, s.
 pub const CONNECTION_AGE_S_DEFAULT: u64 = 3600;
-/// What can be chosen for it, s.
+/// Allowed range of a TLS connection's maximum age, s.
 pub const CONNECTION_AGE_S: RangeInclusive<u64> = 1..=30 * 24 * 3600;
-/// From when such a connection takes no more until it is cut, s.
+/// Grace period in which a connection past its maximum age takes no new requests before it is closed, s.
 pub const CONNECTION_AGE_GRACE_S: u64 = 30;
-/// How long a handshake may take by default, ms.
+/// Default timeout of a TLS handshake, ms.
 pub const HANDSHAKE_TIMEOUT_MS_DEFAULT: u64 = 5000;
-/// What can be chosen for it, ms.
+/// Allowed range of the handshake timeout, ms.
 pub const HANDSHAKE_TIMEOUT_MS: RangeInclusive<u64> = 100..=60_000;
-/// Handshakes at once on one port by default.
+/// Default limit on concurrent TLS handshakes on one port.
 pub const HANDSHAKES_DEFAULT: u64 = 1024;
 /// Longest name of a cluster, bytes.
 pub const CLUSTER_NAME_BYTES_MAX: usize = 63;
-/// How often the token file is looked at, s.
+/// How often the token file is checked for changes, s.
 pub const TOKEN_FILE_RELOAD_S: u64 = 10;
 
 // ---- The configuration of a node ----
 
-/// Between two heartbeats of a leader by default, ms.
+/// Default interval between a leader's heartbeats, ms.
 pub const HEARTBEAT_MS_DEFAULT: u64 = 200;
-/// What can be chosen for it, ms.
+/// Allowed range of the heartbeat interval, ms.
 pub const HEARTBEAT_MS: RangeInclusive<u64> = 10..=10_000;
-/// Shortest time without a leader before an election by default, ms.
+/// Default lower bound of the election timeout, ms.
 pub const ELECTION_MS_MIN_DEFAULT: u64 = 800;
-/// Longest time without a leader before an election by default, ms.
+/// Default upper bound of the election timeout, ms.
 pub const ELECTION_MS_MAX_DEFAULT: u64 = 1600;
-/// The longest that can be chosen for the shorter of the two, ms.
+/// Largest allowed value of the election timeout's lower bound, ms.
 pub const ELECTION_MS_LIMIT: u64 = 60_000;
-/// Size of a segment of the log by default, bytes.
+/// Default size of a log segment, bytes.
 pub const WAL_SEGMENT_BYTES_DEFAULT: u64 = 64 << 20;
-/// What can be chosen for it, bytes.
+/// Allowed range of the segment size, bytes.
 pub const WAL_SEGMENT_BYTES: RangeInclusive<u64> = (1 << 20)..=(1 << 30);
-/// Size of the log at which a snapshot is taken by default, bytes.
+/// Default size of the log that triggers a snapshot, bytes.
 pub const SNAPSHOT_LOG_BYTES_DEFAULT: u64 = 1 << 30;
-/// The smallest that can be chosen for it, bytes.
+/// Smallest allowed value of the log size that triggers a snapshot, bytes.
 pub const SNAPSHOT_LOG_BYTES_MIN: u64 = 4 << 20;
-/// How long a proposed command is waited for by default, ms.
+/// Default timeout for a proposed command, ms.
 pub const PROPOSE_TIMEOUT_MS_DEFAULT: u64 = 5000;
-/// What can be chosen for it, ms: no call but a waiting one lasts over 10 s.
+/// Allowed range of the proposal timeout, ms. Only a call that asks to wait may last longer than 10 s.
 pub const PROPOSE_TIMEOUT_MS: RangeInclusive<u64> = 100..=10_000;
-/// From the beginning of one round of checking the disk to the next one's by default, hours.
+/// Default interval between the starts of two disk scrubs, hours.
 pub const SCRUB_HOURS_DEFAULT: u64 = 24;
-/// The longest that can be chosen for it, hours.
+/// Longest allowed scrub interval, hours.
 pub const SCRUB_HOURS_LIMIT: u64 = 366 * 24;
-/// Bytes of the disk that a node holds back by default, as so many segments of its log.
+/// Default reserve of free disk space, in log segments.
 pub const DISK_RESERVE_SEGMENTS: u64 = 4;
-/// Between two looks how much room the disk has, ms.
+/// How often free disk space is measured, ms.
 pub const SPACE_LOOK_MS: u64 = 200;
-/// Between two tries to hand over leadership for want of room, and to write the store anew once there is room, ms.
+/// Retry interval on a full disk, for transferring leadership and for taking a snapshot, ms.
 pub const SPACE_AGAIN_MS: u64 = 5000;
-/// Connections of clients by default.
+/// Default limit on client connections.
 pub const CONNECTIONS_DEFAULT: u64 = 8192;
-/// Connections from one address by default.
+/// Default limit on connections from one address.
 pub const CONNECTIONS_PER_ADDRESS_DEFAULT: u64 = 2048;
-/// How long a connection may be open without a request by default, s.
+/// Default idle timeout of a connection, s.
 pub const IDLE_TIMEOUT_S_DEFAULT: u64 = 300;
-/// What can be chosen for it, s.
+/// Allowed range of the idle timeout, s.
 pub const IDLE_TIMEOUT_S: RangeInclusive<u64> = 1..=24 * 3600;
 /// Connections that may wait to be accepted. The system may allow fewer.
 pub const LISTEN_BACKLOG: u32 = 4096;
-/// The most that can be chosen where something is counted.
+/// Largest allowed value of a setting that is a count.
 pub const COUNT_LIMIT: u64 = 1 << 24;
-/// Longest address that a member is given, bytes.
+/// Longest advertised address of a member, bytes.
 pub const ADVERTISED_BYTES_MAX: usize = 256;
-/// Longest key of the configuration file that a hint is looked for, bytes.
+/// Longest unknown configuration key for which a correction is suggested, bytes.
 pub const CONFIG_KEY_BYTES_MAX: usize = 64;
 
 // Consensus.
 
-/// Between two comparisons of cluster time with the members' wall clocks, ms.
+/// How often cluster time is compared with the members' wall clocks, ms.
 pub const TIME_COMPARE_MS: u64 = 1000;
-/// How far cluster time may be behind before it jumps instead of running faster, ms.
+/// If cluster time lags by more than this, it jumps forward instead of running faster, ms.
 pub const TIME_JUMP_MS: u64 = 1000;
-/// Commands of one log entry.
+/// Most commands in one log entry.
 pub const ENTRY_COMMANDS_MAX: usize = 4096;
-/// Bytes of one log entry's commands, one larger command apart. As many as are in flight are synced at once, and whoever comes next
-/// waits for that: a disk gains little from more.
+/// Most bytes of commands in one log entry, unless a single command is larger. All entries in flight are synced
+/// together, and the next caller waits for that. Larger entries gain little disk throughput.
 pub const ENTRY_BYTES_MAX: usize = 256 << 10;
-/// With fewer commands than these the proposer lets tasks that are ready add theirs.
+/// With fewer queued commands than this, the proposer yields once, so that runnable tasks can add theirs to the batch.
 pub const ENTRY_COMMANDS_FEW: usize = 64;
-/// Commands of so many bytes are proposed although more are in flight: a larger entry saves next to nothing.
+/// A batch of this many bytes is proposed even while others are in flight, because waiting for more saves almost
+/// nothing.
 pub const ENTRY_BYTES_ENOUGH: usize = ENTRY_BYTES_MAX / 2;
-/// Bytes of one command: what still fits the log's largest payload.
+/// Largest command, bytes. It must fit the log's largest payload.
 pub const COMMAND_BYTES_MAX: usize = 16 << 20;
-/// Room in which a command is encoded to begin with, bytes.
+/// Initial capacity of the buffer that a command is encoded into, bytes.
 pub const COMMAND_BYTES_USUAL: usize = 512;
-/// Log entries with commands that are proposed and not applied yet.
+/// Most log entries with commands that are proposed but not yet applied.
 pub const PROPOSALS_IN_FLIGHT_MAX: usize = 4;
-/// Commands that wait to be proposed, in the lines of all tenants.
+/// Most commands in the proposal queues of all tenants together.
 pub const PROPOSE_QUEUE_MAX: usize = 65_536;
-/// Bytes of the commands that wait to be proposed.
+/// Most bytes of commands in the proposal queues.
 pub const PROPOSE_QUEUE_BYTES_MAX: usize = 64 << 20;
-/// Calls that wait for the next entry only because it moves applied time on.
+/// Most calls that wait for the next entry only so that applied time advances.
 pub const PROPOSE_TICKS_MAX: usize = 16_384;
-/// What one turn of a tenant is worth while another waits, bytes: some hundred claims.
+/// A tenant's quantum in the fair proposal queue (deficit round robin), bytes. That is a few hundred claims.
 pub const PROPOSE_TURN_BYTES: usize = 64 << 10;
-/// Places that an empty line keeps at most.
+/// Capacity to which a tenant's empty proposal queue is shrunk.
 pub const PROPOSE_LINE_KEPT: usize = 8192;
 /// How long a command waits for a leader before it is refused, ms.
 pub const LEADER_WAIT_MS: u64 = 2000;
 /// How long a linearizable read waits for its barrier, ms.
 pub const READ_BARRIER_MS: u64 = 5000;
-/// When a refused command or read is worth another try, ms.
+/// The retry delay that is suggested when a command or read is refused as unavailable, ms.
 pub const RETRY_AFTER_UNAVAILABLE_MS: u64 = 1000;
-/// Between two looks of the ticker at what is due, ms.
+/// How often the ticker checks for due deadlines, ms.
 pub const TICK_MS: u64 = 1000;
-/// Bytes of entries that are kept in memory behind the log's end, so that applying and replicating read no disk.
+/// Size of the in-memory cache of the newest log entries, which spares applying and replication a disk read, bytes.
 pub const LOG_TAIL_BYTES_MAX: usize = 4 << 20;
-/// The same, with what is on the disk and not applied yet.
+/// Size to which that cache may grow with entries that are durable but not yet applied, bytes.
 pub const LOG_TAIL_UNAPPLIED_BYTES_MAX: usize = 32 << 20;
-/// Entries that one read of the log hands out.
+/// Most entries that one read of the log returns.
 pub const LOG_READ_ENTRIES_MAX: u64 = 4096;
-/// Bytes of entries that one read of the log hands out, the first entry apart.
+/// Most bytes of entries that one read of the log returns, unless the first entry is larger.
 pub const LOG_READ_BYTES_MAX: usize = 8 << 20;
-/// Between two looks at the size of the log, ms.
+/// How often the log's size is checked to see whether a snapshot is due, ms.
 pub const SNAPSHOT_LOOK_MS: u64 = 1000;
-/// Entries below the last applied one that are never purged: what the consensus core has queued but not yet applied must
-/// still be in its log: a race of the core otherwise. This is far above what can be queued.
+/// This many entries below the last applied one are never purged. The Raft library has a race if an entry that it has
+/// queued for applying is purged. The margin is far above what can be queued.
 pub const PURGE_MARGIN_ENTRIES: u64 = 128;
-/// How many entries of the log a snapshot on its way to a member holds back at most.
+/// Most entries whose purge is delayed while a snapshot is being sent to a member.
 pub const PURGE_HELD_ENTRIES_MAX: u64 = 1_000_000;
-/// How long consensus waits at its end for what is in flight, ms.
+/// How long the consensus layer waits for work in flight at shutdown, ms.
 pub const CONSENSUS_STOP_MS: u64 = 3000;
 
 // Between nodes.
 
-/// Largest message between nodes, bytes: a batch of log entries, or one entry of its own.
+/// Largest message between nodes, bytes: a batch of log entries, or a single large one.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 40 << 20;
 /// How long a connection to a member may take to open, ms.
 pub const PEER_CONNECT_MS: u64 = 1500;
-/// First pause after a connection that failed before the next is tried, ms; doubled each time.
+/// Initial backoff after a failed connection to a member, ms. It doubles with each failure.
 pub const PEER_PAUSE_MS: u64 = 50;
-/// Longest such pause, ms: a member that comes back is found within it.
+/// Maximum backoff between connection attempts, ms. A member that comes back is reached within this time.
 pub const PEER_PAUSE_MS_MAX: u64 = 400;
-/// A connection between nodes is asked for a sign of life this often, idle too, ms.
+/// Interval of keep-alive pings between nodes, also on idle connections, ms.
 pub const PEER_PING_MS: u64 = 500;
-/// How long the sign of life may take, ms. Then the connection is given up, and with it whatever hung on it.
+/// Timeout of a keep-alive ping, ms. The connection is then closed, which fails all requests on it.
 pub const PEER_PING_TIMEOUT_MS: u64 = 1500;
 /// How long a member may take to answer an append that has had time to reach it, ms. Then the leader connects again.
 pub const PEER_APPEND_ANSWER_MS: u64 = 10_000;
-/// Unacknowledged bytes of one stream between nodes.
+/// HTTP/2 flow-control window of one stream between nodes, bytes.
 pub const PEER_STREAM_WINDOW_BYTES: u32 = 4 << 20;
-/// Bytes of entries that a node has taken off such a stream and not answered: what comes faster than its log takes it waits in
-/// the connection.
+/// Most bytes of entries that a follower has read from an append stream and not yet acknowledged. Beyond that, flow
+/// control slows the leader down.
 pub const PEER_APPENDS_BYTES_MAX: usize = 16 << 20;
-/// Unacknowledged bytes of one connection between nodes.
+/// HTTP/2 flow-control window of one connection between nodes, bytes.
 pub const PEER_CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-/// For so long heartbeats share a stream, ms: a member judges who speaks when one is opened.
+/// How long heartbeats reuse one stream, ms. A member checks the sender only when a stream is opened.
 pub const HEARTBEAT_STREAM_MS: u64 = 1000;
-/// How long the announcement of a commit waits for an entry to carry it, ms. It spans a short handler.
+/// How long a commit notification waits for the next entry to carry it, ms. That is long enough for a short handler.
 pub const COMMIT_HELD_MS: u64 = 20;
-/// For how long it does not, after a member has asked the leader for something, ms.
+/// After a member has sent the leader a request, its commit notifications are not delayed for this long, ms.
 pub const COMMITS_AWAITED_MS: u64 = 1000;
-/// Largest frame of HTTP/2 between nodes, bytes: each is a system call, and an entry should be one.
+/// Largest HTTP/2 frame between nodes, bytes. Each frame costs a system call, so an entry should fit in one.
 pub const PEER_FRAME_BYTES_MAX: u32 = 256 << 10;
-/// Connections that a node takes from other nodes at once: a few of each member, and those that are dying.
+/// Most concurrent connections from other nodes: a few for each member, plus those that are closing.
 pub const PEER_CONNECTIONS_MAX: usize = 256;
-/// Streams of one connection between nodes.
+/// Most streams on one connection between nodes.
 pub const PEER_STREAMS_MAX: u32 = 4096;
 /// How long a short request between nodes may take, ms. On a new TLS connection it needs three round trips.
 pub const PEER_ANSWER_MS: u64 = 1500;
-/// How long a node that is asked to promise itself to a cluster may take, ms: it writes and syncs a file.
+/// How long a node may take to promise itself to a new cluster during bootstrap, ms. It has to write and sync a file.
 pub const PEER_PROMISE_MS: u64 = 5000;
-/// How long the next piece of a snapshot may take to come, ms.
+/// How long a receiver waits for the next piece of a snapshot, ms.
 pub const PEER_SNAPSHOT_IDLE_MS: u64 = 10_000;
-/// Between two rounds in which a node asks every member how it stands, ms.
+/// Interval of the peer status poll, in which a node asks every member for its state, ms.
 pub const HELLO_MS: u64 = 1000;
-/// What a member's clock showed is believed for so long, ms.
+/// How long a member's status and clock reading count as current, ms.
 pub const HELLO_FRESH_MS: u64 = 3000;
-/// How long a change of the sealing key waits for members to tell that they have it: a node that has just started hears
-/// of the others within a hello or two.
+/// How long a key rotation waits for members to report that they have the new key, ms. A node that has just started
+/// hears from the others within one or two status polls.
 pub const KEYS_TOLD_PATIENCE_MS: u64 = 4 * HELLO_MS;
-/// How often it looks meanwhile.
+/// How often a key rotation checks for those reports, ms.
 pub const KEYS_TOLD_POLL_MS: u64 = 50;
-/// What members have acknowledged is noted in the log this often, ms: never more than a second late.
+/// How often members' acknowledgements are recorded in the log as peer marks, ms. A mark lags by at most a second.
 pub const PEER_MARKS_MS: u64 = 500;
-/// Between two tries to reach the leader, ms.
+/// Pause between two attempts to reach the leader, ms.
 pub const FORWARD_PAUSE_MS: u64 = 20;
-/// Window slots for forwarded messages that are not answered yet.
+/// Slots in the window of messages that were forwarded to the leader and are not yet answered.
 pub const FORWARDS_IN_FLIGHT_MAX: usize = 256;
-/// Such a message takes a place for so many bytes, up to those of an entry.
+/// A forwarded message takes one window slot for this many bytes, counting up to the size of an entry.
 pub const FORWARD_PLACE_BYTES: usize = 16 << 10;
-/// How long commands are gathered behind such messages at most, ms: those may be with a leader that is gone.
+/// Longest wait to batch commands while forwarded messages are in flight, ms. Those may be with a leader that is gone.
 pub const FORWARD_GATHERED_MS: u64 = 5;
-/// Such messages of a tenant that is alone. Should the leader fall silent, nobody knows what became of them.
+/// Most forwarded messages in flight for a tenant that is alone. If the leader fails, their results are unknown.
 pub const FORWARDS_OF_TENANT_MAX: usize = 16;
-/// Largest file of a promise, bytes: as many members as there can be, with the longest addresses.
+/// Largest bootstrap promise file, bytes. It fits the most members with the longest addresses.
 pub const PROMISE_BYTES_MAX: usize = 64 << 10;
-/// Members of a cluster.
+/// Most members of a cluster.
 pub const MEMBERS_MAX: usize = 32;
 /// How long a leader that stops waits for another to take over, ms.
 pub const RESIGN_MS: u64 = 2000;
-/// How far behind a learner may be to be promoted, entries.
+/// Most entries by which a learner may lag and still be promoted.
 pub const PROMOTE_LAG_MAX: u64 = 1000;
-/// A disk that was seen so lately is not replaced unless an operator insists, ms.
+/// A member's disk that was seen within this time is not replaced unless an operator forces it, ms.
 pub const REPLACE_SEEN_MS: u64 = 10_000;
-/// Between two times that a member is asked to take over, ms.
+/// Retry interval for asking a member to take over leadership, ms.
 pub const TRANSFER_AGAIN_MS: u64 = 400;
-/// Between two rounds in which a restarted node asks who vouches for it, ms.
+/// Interval between rounds of the rejoin check, in which a restarted node asks its peers what they last saw of it, ms.
 pub const VOUCH_MS: u64 = 200;
-/// How often such a node asks a member in one round, where their connection breaks.
+/// Most attempts to ask one member in a round of the rejoin check, if the connection breaks.
 pub const VOUCH_TRIES_MAX: u32 = 4;
-/// How often a node that nobody vouches for says so, ms.
+/// How often a node logs that its rejoin check hasn't passed, ms.
 pub const VOUCH_SAY_MS: u64 = 10_000;
-/// How many directories that were put aside are kept, the newest.
+/// How many directories that were set aside are kept. The oldest are deleted first.
 pub const SET_ASIDE_DIRS_KEPT: usize = 2;
-/// Between two times that a node with a new disk asks to be healed, ms.
+/// How often a node with a new disk asks the cluster to accept that disk and restore its data, ms.
 pub const HEAL_AGAIN_MS: u64 = 1000;
-/// How long one such try may take, ms: a snapshot may have to be sent.
+/// Timeout of one such request, ms. It may include sending a snapshot.
 pub const HEAL_MS: u64 = 600_000;
-/// How long forming a cluster may take after every node has promised itself, ms.
+/// How long bootstrap may take after every node has promised itself to the cluster, ms.
 pub const FORM_MS: u64 = 20_000;
 
 const _: () = assert!(ENTRY_BYTES_MAX + COMMAND_BYTES_MAX + LOG_READ_BYTES_MAX < PEER_MESSAGE_BYTES_MAX);
@@ -385,9 +388,9 @@ const _: () = assert!(MEMBERS_MAX <= WAL_PEER_MARKS_MAX && HELLO_MS < HELLO_FRES
 const _: () = assert!(PURGE_MARGIN_ENTRIES > 16 * PROPOSALS_IN_FLIGHT_MAX as u64);
 const _: () = assert!(ELECTION_MS_MIN_DEFAULT > 3 * HEARTBEAT_MS_DEFAULT);
 
-// Replicated at init: what `apply` uses.
+// Limits of the state machine, which are copied into the replicated state at init.
 
-/// Records that one sweep writes down at most.
+/// Most due records that one sweep processes.
 pub const SWEPT_PER_ENTRY_MAX: u32 = 1024;
 /// Shortest lease, ms; shorter ones are raised.
 pub const LEASE_MS_MIN: u32 = 100;
@@ -397,15 +400,15 @@ pub const RETRY_AFTER_MS_MIN: u32 = 1000;
 pub const RETRY_AFTER_MS_INDETERMINATE: u32 = 60_000;
 /// Longest `retry_after_ms` of an indeterminate record.
 pub const RETRY_AFTER_MS_MAX: u32 = 3_600_000;
-/// Rows of a record's history; beyond it the oldest that may go are evicted or folded.
+/// Most rows in a record's history. Beyond that, the oldest rows that aren't needed are evicted or merged.
 pub const HISTORY_ROWS_MAX: u8 = 64;
-/// Verdicts of a record whose first answer is kept for a repeated request id.
+/// How many of a record's verdicts keep their answer, for a retry with the same request id.
 pub const RESOLVES_KEPT: u8 = 8;
-/// Largest sealed body that is stored inside its head, bytes.
+/// Largest stored body that is kept inline in its record's head, bytes.
 pub const INLINE_BODY_BYTES_MAX: u32 = 1024;
-/// Tenants of a cluster.
+/// Most tenants of a cluster.
 pub const TENANTS_MAX: u32 = 100_000;
-/// Policies of a tenant's operations.
+/// Most policies for the operations of one tenant.
 pub const POLICIES_PER_TENANT_MAX: u32 = 1000;
 /// How long rows of the audit chains are kept, s.
 pub const AUDIT_S: u32 = 400 * 24 * 3600;
@@ -425,80 +428,81 @@ const _: () =
 
 // ---- The service ----
 
-/// Claims that wait at once on a node.
+/// Most claims that wait at once on a node.
 pub const WAITERS_MAX: usize = 50_000;
-/// Claims of one tenant that wait at once on a node.
+/// Most claims of one tenant that wait at once on a node.
 pub const TENANT_WAITERS_MAX: usize = 20_000;
-/// When a claim that found no place to wait should come back, ms.
+/// Suggested retry delay for a claim that can't wait because there are too many waiters, ms.
 pub const WAITERS_RETRY_AFTER_MS: u64 = 1000;
-/// Shortest pause of a waiter before a lapse that it expects, ms.
+/// Shortest sleep of a claim that waits for a lease to lapse, ms.
 pub const LAPSE_POLL_MS_MIN: u64 = 1;
-/// Longest pause of a waiter before a lapse that it expects, ms: cluster time may run faster than this node's clock.
+/// Longest sleep of a claim that waits for a lease to lapse, ms. Cluster time may run faster than this node's clock.
 pub const LAPSE_POLL_MS_MAX: u64 = 1000;
-/// Pause of a waiting claim while nobody leads, ms.
+/// Pause of a waiting claim while there is no leader, ms.
 pub const LEADERLESS_PAUSE_MS: u64 = 100;
-/// How long ago a node may have heard the leader's time to go on from it by its own clock, ms.
+/// How long a node may extrapolate the leader's time with its own clock, ms.
 pub const LEADER_TIME_MS_MAX: u64 = 1000;
-/// Changes of indeterminate records that watchers can resume from.
+/// How many changes of indeterminate records are kept for watchers to resume from.
 pub const WATCH_CHANGES_KEPT: usize = 16_384;
-/// Records in one message of a watch.
+/// Most records in one message of a watch.
 pub const WATCH_PAGE_RECORDS: usize = 256;
 
 // ---- The node ----
 
-/// How long a node's log and store may take to close before the process ends all the same, ms.
+/// How long a node's log and store may take to close before the process exits anyway, ms.
 pub const NODE_CLOSE_MS: u64 = 4000;
-/// Between two tries to finish the forming of a cluster that was broken off, ms.
+/// Retry interval for finishing an interrupted bootstrap, ms.
 pub const FORM_AGAIN_MS: u64 = 200;
-/// How long a node may take to stop altogether before its process ends all the same, ms.
+/// How long a node's whole shutdown may take before the process exits anyway, ms.
 pub const NODE_STOP_MS: u64 = 9000;
-/// Tenants whose oldest indeterminate record a look at the metrics asks for.
+/// Most tenants whose oldest indeterminate record is looked up for one metrics scrape.
 pub const OLDEST_TENANTS_EXAMINED: usize = 1000;
 
-/// How long one request to change the members may take, ms: what takes longer is asked for again.
+/// Timeout of one membership change request, ms. A change that takes longer is requested again.
 pub const MEMBER_CHANGE_MS: u64 = 10_000;
-/// How long it is tried to have what was done stand in the audit chain, ms.
+/// How long a node tries to record an administrative action in the audit chain, ms.
 pub const NOTE_MS: u64 = 5000;
 /// How long a node may take to find out whether it is ready, ms.
 pub const READY_MS: u64 = 2500;
 
 // ---- Listeners ----
 
-/// Commands of a session that wait for their answers; more are not read before some are answered.
+/// Most unanswered commands of a session. No more are read until some are answered.
 pub const SESSION_UNANSWERED_MAX: usize = 8192;
-/// Answers in one frame of a session. With hundreds, all its callers would move in one crowd, and client and node would each
-/// wait for the other.
+/// Most answers in one frame of a session. With hundreds, all callers would move in lockstep, and the client and the
+/// node would take turns waiting for each other.
 pub const SESSION_FRAME_ITEMS_MAX: usize = 64;
-/// A frame of answers takes no further one beyond this, bytes: whoever reads it must hold it whole.
+/// No further answer is added to a frame beyond this size, because the client must hold the whole frame in memory,
+/// bytes.
 pub const SESSION_FRAME_BYTES_MAX: usize = 4 << 20;
-/// Frames of a session that its client has not taken yet.
+/// Most frames of a session that wait for its client to read them.
 pub const SESSION_FRAMES_MAX: usize = 16;
-/// How often the credential behind an open stream is looked at again, ms.
+/// How often the credential of an open stream is checked again, ms.
 pub const STREAM_JUDGED_MS: u64 = 500;
-/// A JSON document up to this size is parsed at once, bytes.
+/// A JSON document up to this size is parsed without waiting for the memory budget, bytes.
 pub const PARSED_FREELY_BYTES_MAX: usize = 16 << 10;
-/// Bytes of larger JSON documents that are parsed at once. A document of a million zeros takes 24 times its size for a
-/// moment; with this bound all of them together take less than 160 MiB.
+/// Total size of the larger JSON documents that are parsed concurrently, bytes. A document of a million zeros briefly
+/// takes 24 times its size, so this keeps all of them below 160 MiB.
 pub const PARSED_AT_ONCE_BYTES_MAX: usize = 6 << 20;
-/// How long a refused body may go on arriving, ms.
+/// How long the body of a refused request is read and discarded (lingering close), ms.
 pub const LINGER_MS: u64 = 2_000;
-/// How much of a refused body may go on arriving, bytes.
+/// How much of a refused request's body is read and discarded, bytes.
 pub const LINGER_BYTES_MAX: usize = 64 << 20;
-/// How often a watch says that it is alive, s.
+/// Interval of a watch's keep-alive messages, s.
 pub const WATCH_KEEP_ALIVE_S: u64 = 15;
 /// Pause after a connection could not be accepted, ms.
 pub const ACCEPT_PAUSE_MS: u64 = 50;
-/// How long what runs may take to finish once the node stops, ms.
+/// How long requests in progress may take to finish at shutdown, ms.
 pub const DRAIN_MS: u64 = 4_000;
-/// How often an HTTP/2 connection is asked whether it is alive, s.
+/// Interval of HTTP/2 keep-alive pings, s.
 pub const HTTP2_PING_S: u64 = 30;
-/// How long it may take to say so, s.
+/// Timeout of an HTTP/2 keep-alive ping, s.
 pub const HTTP2_PING_TIMEOUT_S: u64 = 20;
-/// Unacknowledged bytes of an HTTP/2 stream.
+/// Flow-control window of an HTTP/2 stream, bytes.
 pub const HTTP2_STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// Unacknowledged bytes of an HTTP/2 connection.
+/// Flow-control window of an HTTP/2 connection, bytes.
 pub const HTTP2_CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 
-const _: () = assert!(REQUEST_BYTES_MAX <= PARSED_AT_ONCE_BYTES_MAX, "the largest document has a turn");
-// Whoever listens or waits on a node that is cut off is told within 5 s.
+const _: () = assert!(REQUEST_BYTES_MAX <= PARSED_AT_ONCE_BYTES_MAX, "the largest document fits the parsing budget");
+// Streams and waiting calls on a partitioned node must end within 5 s.
 const _: () = assert!(HELLO_FRESH_MS + TOUCH_LOOK_MS + CUT_OFF_MS + STREAM_JUDGED_MS < 5000);

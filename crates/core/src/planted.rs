@@ -4,7 +4,7 @@
 //!
 //! A process has one bug at most, chosen before anything runs.
 
-/// Whether this bug is the one that this process has.
+/// Whether this bug is enabled in this process.
 #[cfg(not(feature = "planted"))]
 #[macro_export]
 macro_rules! planted {
@@ -13,7 +13,7 @@ macro_rules! planted {
     };
 }
 
-/// Whether this bug is the one that this process has.
+/// Whether this bug is enabled in this process.
 #[cfg(feature = "planted")]
 #[macro_export]
 macro_rules! planted {
@@ -32,7 +32,7 @@ macro_rules! bugs {
         }
 
         impl Bug {
-            /// Every one.
+            /// All bugs.
             pub const ALL: &[Bug] = &[$(Bug::$Name,)*];
 
             /// Its name in tables and on the command line.
@@ -46,7 +46,7 @@ macro_rules! bugs {
             }
         }
 
-        /// The names as the places in the sources spell them.
+        /// The variants' names, as `planted!` calls spell them.
         #[cfg(test)]
         const NAMES: &[&str] = &[$(stringify!($Name),)*];
     };
@@ -207,7 +207,7 @@ mod chosen {
 
     static CHOSEN: OnceLock<Bug> = OnceLock::new();
 
-    /// From now on, and in all of this process, this bug is there. The first choice stands.
+    /// Enables this bug for the whole process. Later calls are ignored.
     pub fn choose(bug: Bug) {
         let _ = CHOSEN.set(bug);
     }
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn every_bug_has_its_place_in_the_sources_and_every_place_its_bug() {
+    fn every_bug_is_planted_and_every_planted_bug_is_listed() {
         let mut sources = Vec::new();
         for folder in ["../../src", "../../crates"] {
             texts(&Path::new(env!("CARGO_MANIFEST_DIR")).join(folder), &mut sources);
@@ -255,14 +255,14 @@ mod tests {
         for text in &sources {
             for (at, mark) in text.match_indices(concat!("planted", "!(")) {
                 let rest = &text[at + mark.len()..];
-                placed.insert(&rest[..rest.find(')').expect("a call has its end")]);
+                placed.insert(&rest[..rest.find(')').expect("a macro call has a closing parenthesis")]);
             }
         }
         assert_eq!(placed, NAMES.iter().copied().collect());
     }
 
     #[test]
-    fn at_least_25_bugs_each_with_a_name_of_its_own_and_a_sentence() {
+    fn there_are_at_least_25_bugs_with_unique_names_and_descriptions() {
         assert!(Bug::ALL.len() >= 25);
         let words: BTreeSet<&str> = Bug::ALL.iter().map(|bug| bug.word()).collect();
         assert_eq!(words.len(), Bug::ALL.len());

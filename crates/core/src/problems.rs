@@ -2,7 +2,8 @@
 
 use crate::refusal::Code;
 
-/// How the `type` of every problem starts. It is a UUID, because somebody else could register a domain or a crate.
+/// The prefix of every problem's `type`. It is a UUID and not a URL, because somebody else could register a domain or a
+/// crate.
 pub const BASE: &str = "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#";
 
 const PAGES: &str = include_str!("problems.md");
@@ -17,7 +18,7 @@ pub fn url(code: Code) -> String {
     format!("{BASE}{}", name(code))
 }
 
-/// The part of this page about one problem, as text; none for names it doesn't know.
+/// The section of this page about one problem, or `None` for an unknown name.
 pub fn page(name: &str) -> Option<&'static str> {
     let heading = |section: &&str| section.lines().next() == Some(name);
     PAGES.split("\n## ").skip(1).find(heading).map(str::trim_end)
@@ -29,7 +30,7 @@ mod tests {
     use crate::refusal::Effect;
 
     #[test]
-    fn every_code_has_its_part_and_no_other_is_there() {
+    fn the_page_has_exactly_one_section_for_each_code() {
         for code in Code::ALL {
             assert!(page(&name(*code)).is_some(), "{code} is not described in problems.md");
         }
@@ -37,7 +38,7 @@ mod tests {
     }
 
     #[test]
-    fn every_part_says_what_the_table_says() {
+    fn every_section_matches_the_table_of_codes() {
         for code in Code::ALL {
             let page = page(&name(*code)).unwrap();
             let retryable = if code.retryable() { "retryable" } else { "not retryable" };
@@ -51,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn only_whole_names_find_a_part() {
+    fn a_section_is_found_only_by_its_full_name() {
         assert_eq!(page("stale"), None);
         assert_eq!(page(""), None);
         assert!(page("stale-fence").unwrap().starts_with("stale-fence\n"));

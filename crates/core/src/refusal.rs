@@ -1,4 +1,5 @@
-//! The one table of refusals: code → gRPC status, HTTP status, whether a retry can help, whether an effect may follow.
+//! API error codes, which Semel calls refusals. One table gives each code's gRPC status, HTTP status, whether a retry
+//! can help, and whether the command may have been applied.
 
 use std::{borrow::Cow, fmt};
 
@@ -7,12 +8,12 @@ use crate::{
     json::FieldError,
 };
 
-/// Whether the refused command may still take place.
+/// Whether the refused command may have been applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// It did not and will not.
+    /// It was not applied, and never will be.
     None,
-    /// It may have, or may yet.
+    /// It may have been applied, or may still be.
     Unknown,
 }
 
@@ -61,7 +62,7 @@ macro_rules! table {
                 match self { $(Code::$Code => $retryable,)* }
             }
 
-            /// Whether the command may still take place.
+            /// Whether the command may have been applied.
             pub fn effect(self) -> Effect {
                 match self { $(Code::$Code => Effect::$effect,)* }
             }
@@ -75,15 +76,15 @@ macro_rules! table {
 }
 
 table! {
-    /// Malformed, too long, an unknown field.
+    /// The request is malformed, or has an unknown or overlong field.
     InvalidArgument "invalid_argument" InvalidArgument 400 false None "The request is malformed";
-    /// No good credential.
+    /// No valid credential.
     Unauthenticated "unauthenticated" Unauthenticated 401 false None "A valid credential is required";
-    /// Another tenant, operation or permission.
+    /// The credential doesn't cover this tenant, operation or permission.
     Forbidden "forbidden" PermissionDenied 403 false None "The credential does not allow this";
     /// Nothing is recorded under this identity, or no such route.
     NotFound "not_found" NotFound 404 false None "Not found";
-    /// The method is not one of this route's.
+    /// The route doesn't support this method.
     MethodNotAllowed "method_not_allowed" Unimplemented 405 false None "Method not allowed";
     /// The fence is not the current one.
     StaleFence "stale_fence" FailedPrecondition 409 false None "The fence is not the current one";
@@ -95,7 +96,7 @@ table! {
     WrongState "wrong_state" FailedPrecondition 409 false None "The state does not allow this";
     /// The record changed since the version that was named.
     VersionChanged "version_changed" FailedPrecondition 409 false None "The record has changed";
-    /// `no_effect` before the lease deadline + `effect_ms_max`: the owner may only be paused.
+    /// A `no_effect` verdict came before the lease's deadline plus `effect_ms_max`. The owner may only be paused.
     OwnerMayAct "owner_may_act" FailedPrecondition 409 true None "The owner may still act";
     /// The outcome is larger than the policy allows.
     OutcomeTooLarge "outcome_too_large" InvalidArgument 413 false None "The outcome is too large";
@@ -105,34 +106,34 @@ table! {
     QuotaExceeded "quota_exceeded" ResourceExhausted 429 true None "Quota exceeded";
     /// Too many requests.
     RateLimited "rate_limited" ResourceExhausted 429 true None "Too many requests";
-    /// No leader; not proposed.
+    /// The command was not proposed, for example because there is no leader.
     Unavailable "unavailable" Unavailable 503 true None "Service unavailable";
-    /// Proposed, and the result was not learnt.
+    /// The command was proposed, but its result is unknown.
     ResultUnknown "result_unknown" DeadlineExceeded 504 true Unknown "The result is not known";
     /// A fault of the service.
     Internal "internal" Internal 500 false Unknown "Internal error";
 
-    // The proxy's own.
+    // Codes that only the proxy and the middleware return.
 
-    /// The route wants a key, and there is none.
+    /// The route requires a key, and the request has none.
     KeyMissing "key_missing" InvalidArgument 400 false None "Idempotency-Key is missing";
-    /// There is a key field, and it holds no key.
+    /// The key's header has an invalid value.
     KeyInvalid "key_invalid" InvalidArgument 400 false None "Idempotency-Key is not valid";
-    /// The key belongs to another request.
+    /// The key was used for a different request.
     KeyReused "key_reused" FailedPrecondition 422 false None "Idempotency-Key is already used";
-    /// Another request with the key is at it.
+    /// Another request with this key is running.
     InProgress "in_progress" Aborted 409 true Unknown "A request is outstanding for this Idempotency-Key";
     /// Nobody knows whether the first request with the key had its effect.
     OutcomeIndeterminate "outcome_indeterminate" Aborted 409 true Unknown "The outcome is not known";
-    /// It was done too long ago for a replay.
+    /// The request was completed, but its replay window has ended.
     KeyExpired "key_expired" FailedPrecondition 410 false Unknown "Idempotency-Key has expired";
-    /// It was done, and its answer's body was not kept.
+    /// The request was completed, but its response's body was not stored.
     OutcomeNotStored "outcome_not_stored" FailedPrecondition 409 false Unknown "The outcome was not stored";
     /// The store that remembers keys can't be reached.
     StoreUnavailable "store_unavailable" Unavailable 503 true None "The idempotency store is unavailable";
-    /// The body of a request with a key is larger than the route takes.
+    /// The body of a request with a key exceeds the route's limit.
     BodyTooLarge "body_too_large" InvalidArgument 413 false None "The request's body is too large";
-    /// No connection to the upstream came about.
+    /// No connection to the upstream could be opened.
     UpstreamUnreachable "upstream_unreachable" Unavailable 502 true None "The upstream can't be reached";
 }
 
@@ -144,7 +145,7 @@ impl fmt::Display for Code {
 
 macro_rules! obstacles {
     ($($(#[$doc:meta])* $Obstacle:ident $word:literal;)*) => {
-        /// What stands in a request's way, where Semel's own code must tell apart refusals that share a [`Code`].
+        /// The specific cause of a refusal, for Semel's own code to tell apart refusals that share a [`Code`].
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[non_exhaustive]
         pub enum Obstacle { $($(#[$doc])* $Obstacle,)* }
@@ -166,9 +167,9 @@ macro_rules! obstacles {
 obstacles! {
     // Found by the state machine.
 
-    /// R22: the claim was not addressed to the record that answers for its names. Nothing has changed.
+    /// R22: the claim was addressed to another record than the one that its identities resolve to. Nothing has changed.
     Moved "moved";
-    /// The step may not start yet, but steps beside it may still be reached.
+    /// The step may not start yet, but steps that run concurrently with it may still be reached.
     Waits "waits";
     /// R45: a step of an earlier attempt was not reached.
     Diverged "diverged";
@@ -199,7 +200,8 @@ obstacles! {
     BehindLeader "behind_leader";
 }
 
-/// How a node says that an address has sent too many wrong credentials. The proxy counts that apart from other rate limits.
+/// The detail of the refusal for too many wrong credentials from an address. The proxy counts it apart from other rate
+/// limits.
 pub const TOO_MANY_FAILED_LOGINS: &str =
     "too many failed authentication attempts from this address; valid credentials are still accepted";
 
@@ -207,26 +209,26 @@ pub const TOO_MANY_FAILED_LOGINS: &str =
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{code}: {detail}")]
 pub struct Refusal {
-    /// The row of the table.
+    /// The error code.
     pub code: Code,
     /// What is wrong and what to do, for people. Names fields, never quotes their values.
     pub detail: Cow<'static, str>,
-    /// The cause, where Semel itself acts on it. Clients don't receive it.
+    /// The specific cause, if Semel itself acts on it. Clients don't receive it.
     pub obstacle: Option<Obstacle>,
-    /// When a retry can help, ms.
+    /// How long to wait before a retry, ms.
     pub retry_after_ms: Option<u64>,
-    /// The position at which it was decided, where it came from the log.
+    /// The position at which the state machine refused the command, if it got that far.
     pub index: Option<Position>,
     /// The claim's attempt id, so that a retry after `result_unknown` can name it.
     pub attempt_id: Option<Uuid>,
-    /// Who leads, where this node would have to forward and was told not to.
+    /// The current leader, if this node would have to forward the request and was told not to.
     pub leader: Option<Box<Leader>>,
 }
 
 /// The node that leads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
-    /// Its number.
+    /// Its node id.
     pub id: NodeId,
     /// Its address for clients: `http://HOST:PORT`.
     pub endpoint: String,
@@ -244,7 +246,7 @@ impl Refusal {
         Self::new(Code::InvalidArgument, detail)
     }
 
-    /// The same with its cause.
+    /// Sets the specific cause.
     pub fn because(self, obstacle: Obstacle) -> Self {
         Self { obstacle: Some(obstacle), ..self }
     }
@@ -254,7 +256,7 @@ impl Refusal {
         self.obstacle == Some(obstacle)
     }
 
-    /// The same with a time to retry after, ms.
+    /// Sets the delay before a retry, ms.
     pub fn retry_after_ms(mut self, ms: u64) -> Self {
         self.retry_after_ms = Some(ms);
         self
@@ -280,10 +282,10 @@ mod tests {
     }
 
     #[test]
-    fn only_unlearnt_results_and_those_of_others_leave_an_effect_unknown() {
+    fn only_unknown_results_and_codes_about_an_earlier_request_have_effect_unknown() {
         for code in Code::ALL {
             let unlearnt = matches!(code, Code::ResultUnknown | Code::Internal);
-            // What is said of a key's first request, whose effect is not this one's to deny.
+            // These describe the key's first request, which may have had its effect whatever happens to this one.
             let of_another = matches!(
                 code,
                 Code::InProgress | Code::OutcomeIndeterminate | Code::KeyExpired | Code::OutcomeNotStored

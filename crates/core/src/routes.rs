@@ -1,5 +1,5 @@
-//! The operation name that every HTTP entry point derives for a request. It is stored data, so it never changes.
-//! `conformance/http/vectors` pins it.
+//! Route normalization: the operation name that every HTTP entry point derives from a request. The name is stored, so
+//! it never changes. `conformance/http/vectors` pins it.
 
 use std::fmt::Write;
 
@@ -10,16 +10,17 @@ use crate::{id::hex, limits::OPERATION_BYTES_MAX};
 
 /// The punctuation that stays unencoded in a path.
 const PUNCTUATION: &[u8] = b"-._~!$&'()*+,=:@";
-/// What a name that is too long keeps of its path, and of the path's digest.
+/// An overlong name keeps this many bytes of its path, and `DIGEST_BYTES` of the path's digest.
 const SHOWN_BYTES: usize = 60;
 const DIGEST_BYTES: usize = 16;
 
-/// The operation of a request whose route names none.
+/// The operation name for a request whose route doesn't set one.
 pub fn canonical_operation(method: &str, path: &str) -> String {
     fit_operation(&format!("{method} ").to_ascii_uppercase(), &fold(path.as_bytes()))
 }
 
-/// `prefix` and `path` as an operation. A path that is too long or not printable is cut, and gets a digest.
+/// Joins `prefix` and `path` into an operation name. A path that is too long or not printable is truncated, and gets a
+/// digest.
 pub fn fit_operation(prefix: &str, path: &str) -> String {
     let whole = format!("{prefix}{path}");
     if whole.len() <= OPERATION_BYTES_MAX && whole.bytes().all(|byte| (0x20..=0x7e).contains(&byte)) {
@@ -45,7 +46,8 @@ pub fn encode(bytes: impl IntoIterator<Item = u8>, out: &mut String) {
     }
 }
 
-/// One form for all spellings that some router treats alike. It names records, so it never changes.
+/// Normalizes a path, so that all spellings that some router treats alike are equal. It names records, so it never
+/// changes.
 pub fn fold(path: &[u8]) -> String {
     let decoded: Vec<u8> = percent_decode(path).map(|byte| byte.to_ascii_lowercase()).collect();
     let mut segments: Vec<String> = Vec::new();
@@ -68,7 +70,7 @@ pub fn fold(path: &[u8]) -> String {
     )
 }
 
-/// The one spelling of a UUID or an integer.
+/// The canonical form of a segment that is a UUID or an integer.
 fn fold_id(id: &str) -> Option<String> {
     if id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Some([&id[..8], &id[8..12], &id[12..16], &id[16..20], &id[20..]].join("-"));

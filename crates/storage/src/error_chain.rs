@@ -1,4 +1,4 @@
-//! Errors as an operator needs to read them.
+//! Formatting of errors with their chain of causes.
 
 use std::{error::Error, fmt, iter};
 

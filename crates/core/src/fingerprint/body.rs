@@ -1,4 +1,4 @@
-//! The four forms of scheme 1, as bytes go into the hash.
+//! The four input forms of scheme 1, and how each is fed into the hash.
 
 use sha2::{Digest as _, Sha256};
 
@@ -6,12 +6,12 @@ use super::{Error, Fingerprint, Ignore, SCHEME, canonical::pieces, text::canonic
 use crate::json::Json;
 
 const DOMAIN: &[u8] = b"semel-fp";
-/// Scheme 1, as the hash has it.
+/// The scheme number as it is hashed.
 const SCHEME_BYTE: u8 = 0x01;
-/// The length of what is absent, which no present value can have.
+/// The length that marks an absent value.
 const ABSENT: u32 = u32::MAX;
 
-/// What kind of content a digest is of. It is hashed too: JSON and the same bytes raw are two intents.
+/// The kind of content that a digest covers. It is hashed too, so the same bytes differ as JSON and as raw content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Form {
     /// The canonical text of a JSON value.
@@ -36,7 +36,7 @@ impl Form {
     }
 }
 
-/// A digest and the form it is of: a fingerprint by itself, or what an [`HttpRequest`] carries.
+/// A digest with its form. It is a fingerprint by itself, or the body of an [`HttpRequest`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Body {
     form: Form,
@@ -78,7 +78,7 @@ impl Body {
         Body { form: Form::Raw, digest: hash.finalize().into() }
     }
 
-    /// Parts, in order.
+    /// The parts of a multipart body, in order.
     pub fn multipart(parts: &[Part<'_>]) -> Body {
         let mut hash = start(Form::Multipart);
         for part in parts {
@@ -107,7 +107,7 @@ impl From<Body> for Fingerprint {
     }
 }
 
-/// One part of a multipart body: what its headers say, byte for byte, and what its content hashes to.
+/// One part of a multipart body: the exact values from its headers, and the digest of its content.
 #[derive(Debug, Clone, Copy)]
 pub struct Part<'a> {
     name: Option<&'a [u8]>,
@@ -122,7 +122,7 @@ impl<'a> Part<'a> {
         Part::of_digest(Sha256::digest(content).into())
     }
 
-    /// A part whose content has this SHA-256: for content that was hashed while it streamed by.
+    /// A part whose content has this SHA-256, for content that was hashed as a stream.
     pub fn of_digest(content_digest: [u8; 32]) -> Part<'a> {
         Part { name: None, filename: None, content_type: None, content_digest }
     }
@@ -143,7 +143,7 @@ impl<'a> Part<'a> {
     }
 }
 
-/// What of an HTTP request counts besides its body. Path and query as received: nothing is decoded or normalized.
+/// The parts of an HTTP request that are hashed besides its body. The path and query are not decoded or normalized.
 #[derive(Debug, Clone)]
 pub struct HttpRequest<'a> {
     method: &'a [u8],
@@ -158,13 +158,13 @@ impl<'a> HttpRequest<'a> {
         HttpRequest { method: method.as_ref(), path: path.as_ref(), query: None, headers: Vec::new() }
     }
 
-    /// With what follows the `?`. A path with a bare `?` has an empty query, which isn't no query.
+    /// Sets the text after the `?`. A bare `?` gives an empty query, which differs from having none.
     pub fn query(self, query: &'a (impl AsRef<[u8]> + ?Sized)) -> HttpRequest<'a> {
         HttpRequest { query: Some(query.as_ref()), ..self }
     }
 
-    /// With one more chosen header and all its lines in order; with no lines it counts as absent, which is hashed too.
-    /// The order in which headers are chosen counts: keep it fixed, as a list of the configuration does.
+    /// Adds a chosen header with all its lines in order. With no lines it is hashed as absent. The order of the calls
+    /// affects the fingerprint, so keep it fixed, for example by following a configured list.
     pub fn header<L: AsRef<[u8]>>(mut self, name: &str, lines: impl IntoIterator<Item = L>) -> HttpRequest<'a> {
         let mut value: Option<Vec<u8>> = None;
         for line in lines {
@@ -203,7 +203,7 @@ fn start(form: Form) -> Sha256 {
     hash
 }
 
-/// Adds a value that may be absent, so that neighbours never run into each other.
+/// Hashes an optional value with a length prefix, so that the boundaries between values are unambiguous.
 fn add(hash: &mut Sha256, value: Option<&[u8]>) {
     match value {
         None => hash.update(ABSENT.to_be_bytes()),

@@ -1,4 +1,4 @@
-//! The canonical text of a JSON value: one text for all ways to write the value, and another for every other value.
+//! Canonical JSON: every way of writing a value gives the same text, and different values give different texts.
 
 use std::cmp::Ordering;
 
@@ -18,15 +18,15 @@ pub fn canonical(value: &Json) -> Result<String, Error> {
     canonical_without(value, &Ignore::default())
 }
 
-/// The canonical text of a value from which the parts that `ignore` names were removed. What is removed may hold numbers
-/// without a canonical form; its depth counts.
+/// The canonical text of a value without the parts that `ignore` names. Ignored parts may hold numbers that have no
+/// canonical form, but they still count toward the depth limit.
 pub fn canonical_without(value: &Json, ignore: &Ignore) -> Result<String, Error> {
     let mut text = String::new();
     pieces(value, ignore, |piece| text.push_str(piece))?;
     Ok(text)
 }
 
-/// Hands over that text in pieces: it can be 150 times as long as the value's source, where an exponent stands for digits.
+/// Streams the canonical text in pieces, because expanded exponents can make it 150 times as long as its source.
 pub(super) fn pieces(value: &Json, ignore: &Ignore, mut piece: impl FnMut(&str)) -> Result<(), Error> {
     let mut out = String::new();
     let mut hand_over = |text: &mut String| {
@@ -40,7 +40,7 @@ pub(super) fn pieces(value: &Json, ignore: &Ignore, mut piece: impl FnMut(&str))
     Ok(())
 }
 
-/// Appends the text of a value. `hand_over` is called between parts of it, and may take what is there.
+/// Appends the text of a value. `hand_over` is called between items, and may drain `out`.
 fn write_value(
     out: &mut String,
     value: &Json,
@@ -92,7 +92,7 @@ fn write_value(
     Ok(())
 }
 
-/// The members in canonical order. The parser lets no duplicate through, but a value may be built by hand.
+/// The members in canonical order. The parser rejects duplicates, but a value that was built in code may have them.
 pub(super) fn sorted(members: &[(String, Json)]) -> Result<Vec<&(String, Json)>, Error> {
     let mut sorted: Vec<&(String, Json)> = members.iter().collect();
     sorted.sort_unstable_by(|(a, _), (b, _)| utf16_order(a, b));
@@ -102,8 +102,8 @@ pub(super) fn sorted(members: &[(String, Json)]) -> Result<Vec<&(String, Json)>,
     Ok(sorted)
 }
 
-/// The order of two strings by UTF-16 code units, read off their UTF-8. The two orders differ only where U+E000–U+FFFF
-/// (first byte EE or EF) meets a surrogate pair (first byte F0–F4), whose code units are lower.
+/// Compares two strings by UTF-16 code units, using only their UTF-8 bytes. The two orders differ only between
+/// U+E000–U+FFFF (first byte EE or EF) and surrogate pairs (first byte F0–F4), whose code units are lower.
 pub(super) fn utf16_order(a: &str, b: &str) -> Ordering {
     let rank = |byte: u8| if matches!(byte, 0xee | 0xef) { byte + 0x10 } else { byte };
     match a.bytes().zip(b.bytes()).find(|(x, y)| x != y) {
@@ -112,7 +112,7 @@ pub(super) fn utf16_order(a: &str, b: &str) -> Ordering {
     }
 }
 
-/// Checks the depth of what isn't hashed, so that ignoring a part never changes which requests are acceptable.
+/// Checks the depth of an ignored part, so that ignoring it doesn't lift the depth limit.
 pub(super) fn check_depth(value: &Json, depth_left: usize) -> Result<(), Error> {
     let within = |_| depth_left.checked_sub(1).ok_or(Error::TooDeep);
     match value {

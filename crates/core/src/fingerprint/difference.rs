@@ -1,4 +1,4 @@
-//! Where two requests differ, for people who wonder about a conflict.
+//! A JSON diff of two requests, to explain a fingerprint conflict.
 
 use std::cmp::Ordering;
 
@@ -42,10 +42,11 @@ pub struct Differences {
     pub more: bool,
 }
 
-/// Compares two requests by canonical value, as deep as both have objects or arrays. They have the same fingerprint under
-/// `ignore` exactly if no place is found. Both must have a canonical form once what is ignored is left out.
+/// Compares two requests by canonical value, descending while both have objects or both have arrays. The result is
+/// empty exactly if they have the same fingerprint under `ignore`. Both must have a canonical form without the ignored
+/// parts.
 pub fn differences(first: &Json, second: &Json, ignore: &Ignore) -> Result<Differences, Error> {
-    // Refuses what has no fingerprint before anything is compared.
+    // Fail first if either request has no fingerprint.
     super::canonical_without(first, ignore)?;
     super::canonical_without(second, ignore)?;
     let mut comparison = Comparison { pointer: String::new(), found: Differences::default() };
@@ -54,7 +55,7 @@ pub fn differences(first: &Json, second: &Json, ignore: &Ignore) -> Result<Diffe
 }
 
 struct Comparison {
-    /// Where the two values being compared are.
+    /// The JSON pointer of the two values that are being compared.
     pointer: String,
     found: Differences,
 }
@@ -110,7 +111,7 @@ impl Comparison {
         Ok(())
     }
 
-    /// Compares what both have under `token`, or notes which of them has it.
+    /// Compares the two values under `token`, or records that only one request has it.
     fn either(
         &mut self,
         token: &str,

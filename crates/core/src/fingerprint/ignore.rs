@@ -1,4 +1,4 @@
-//! Parts of a request that don't count: a client's time stamp, a trace id.
+//! JSON pointers to parts of a request that its fingerprint ignores, such as a client's timestamp or a trace id.
 
 use super::Error;
 use crate::limits;
@@ -6,10 +6,10 @@ use crate::limits;
 /// A checked list of at most [`limits::FINGERPRINT_IGNORE_MAX`] JSON pointers (RFC 6901), such as `/client_ts` or
 /// `/lines/0/note`.
 ///
-/// All are looked up in the request as it is, then everything found is removed at once: their order doesn't matter, and
-/// the indexes of an array are those before anything was removed. What isn't there is fine. `-` names the item after an
-/// array's last, so it never finds one; nor does an index with a leading zero. The empty pointer is refused: it would
-/// make all requests alike.
+/// All pointers are resolved against the original request, and the parts are then removed together. So their order
+/// doesn't matter, and array indexes don't shift. A pointer that matches nothing is allowed. That includes `-`, which
+/// names the item after an array's last, and an index with a leading zero. The empty pointer is refused, because it
+/// would make all requests equal.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Ignore {
     pointers: Vec<Vec<String>>,
@@ -33,24 +33,24 @@ impl Ignore {
         self.pointers.is_empty()
     }
 
-    /// The pointers as they apply to the whole request.
+    /// The pointers, positioned at the root of a request.
     pub(super) fn select(&self) -> Selected<'_> {
         Selected { rests: self.pointers.iter().map(Vec::as_slice).collect() }
     }
 }
 
-/// What is left of the pointers that lead to a value or into it; never empty rests.
+/// The remaining tokens of the pointers that lead into the current value. None of the slices is empty.
 pub(super) struct Selected<'a> {
     rests: Vec<&'a [String]>,
 }
 
 impl<'a> Selected<'a> {
-    /// What applies to the member `name`; `None` if the member itself is ignored.
+    /// The pointers that lead into the member `name`, or `None` if the member itself is ignored.
     pub(super) fn member(&self, name: &str) -> Option<Selected<'a>> {
         self.step(|token| token == name)
     }
 
-    /// What applies to the item at `index`; `None` if the item itself is ignored.
+    /// The pointers that lead into the item at `index`, or `None` if the item itself is ignored.
     pub(super) fn item(&self, index: usize) -> Option<Selected<'a>> {
         self.step(|token| array_index(token) == Some(index))
     }
@@ -58,7 +58,7 @@ impl<'a> Selected<'a> {
     fn step(&self, matches: impl Fn(&str) -> bool) -> Option<Selected<'a>> {
         let mut rests = Vec::new();
         for rest in &self.rests {
-            let (first, rest) = rest.split_first().expect("a pointer that ends here was answered one step before");
+            let (first, rest) = rest.split_first().expect("`rests` holds no empty pointer");
             if matches(first) {
                 if rest.is_empty() {
                     return None;
@@ -93,7 +93,7 @@ fn unescape(token: &str) -> Option<String> {
     Some(unescaped)
 }
 
-/// A token as RFC 6901 lets it name an item: `0|[1-9][0-9]*`.
+/// Parses a token as an array index, which RFC 6901 restricts to `0|[1-9][0-9]*`.
 fn array_index(token: &str) -> Option<usize> {
     let digits = token.bytes().all(|byte| byte.is_ascii_digit());
     let leading_zero = token.len() > 1 && token.starts_with('0');

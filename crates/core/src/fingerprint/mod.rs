@@ -1,9 +1,9 @@
-//! Fingerprints: what tells a retry from another intent under the same key.
+//! Request fingerprints, which tell a retry from a different request that reuses the key.
 //!
-//! A fingerprint is a scheme number and the SHA-256 of the request in that scheme's normal form. Two requests that mean
-//! the same have one fingerprint however they were written; a request that differs in any value has another. Scheme 1
-//! is drawn byte by byte in FORMAT.md and pinned by published vectors: **it never changes**. A better normal form is a
-//! new scheme; a claim may carry both, and one match is enough.
+//! A fingerprint is a scheme number and the SHA-256 of the request in that scheme's canonical form. Two requests with
+//! the same values have the same fingerprint, however they were formatted. A request that differs in any value has
+//! another. Scheme 1 is specified in FORMAT.md and pinned by published vectors: **it never changes**. A better
+//! canonical form would be a new scheme. A claim may carry fingerprints of several schemes, and one match is enough.
 //!
 //! ```
 //! # use semel_core as semel;
@@ -43,11 +43,11 @@ use crate::{
 /// The scheme that this module computes.
 pub const SCHEME: u32 = 1;
 
-/// Why a request has no fingerprint. No content of the request is in it.
+/// Why a request can't be fingerprinted. The error never contains the request's content.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The text is no JSON.
+    /// The text is not valid JSON.
     #[error(transparent)]
     Json(#[from] json::Error),
     /// An integer's plain decimal form is too long.
@@ -56,10 +56,10 @@ pub enum Error {
     /// A number with a fraction rounds to infinity.
     #[error("a number with a fraction that is beyond a double; send it as a string")]
     BeyondDouble,
-    /// An object built by hand has two members of one name.
+    /// An object that was built in code has two members with the same name.
     #[error("a member name that the object already has; send each member once")]
     DuplicateMember,
-    /// More arrays and objects within each other than the limit.
+    /// Arrays and objects are nested deeper than the limit.
     #[error("arrays and objects are nested more than {} deep", limits::JSON_DEPTH_MAX)]
     TooDeep,
     /// Too many ignored pointers.
@@ -68,13 +68,13 @@ pub enum Error {
     /// The whole request can't be left out: every request would match every other.
     #[error("ignored pointer {index}: the empty pointer is the whole request; name a part of it, like /client_ts")]
     WholeRequest {
-        /// Its place in the list, counted from 0.
+        /// Its index in the list, from 0.
         index: usize,
     },
     /// Not a JSON pointer of RFC 6901.
     #[error("ignored pointer {index}: it must start with / and use ~ only as ~0 (for ~) and ~1 (for /)")]
     InvalidPointer {
-        /// Its place in the list, counted from 0.
+        /// Its index in the list, from 0.
         index: usize,
     },
     /// Not a digest in hexadecimal.
@@ -123,7 +123,7 @@ impl Fingerprint {
         Fingerprint::json(&Json::parse(request.as_ref())?)
     }
 
-    /// The fingerprint of bytes as they are. JSON text hashed as bytes has another one than as JSON.
+    /// The fingerprint of raw bytes. JSON text that is hashed this way has a different fingerprint than as JSON.
     pub fn raw(request: &[u8]) -> Fingerprint {
         Body::raw(request).into()
     }
@@ -131,7 +131,7 @@ impl Fingerprint {
     /// The fingerprint of a multipart request: its parts in order, whatever the boundary.
     ///
     /// # Panics
-    /// Where a name, filename or content type has 4 GiB, which no request can hold.
+    /// If a name, filename or content type has 4 GiB, which no request can hold.
     pub fn multipart(parts: &[Part<'_>]) -> Fingerprint {
         Body::multipart(parts).into()
     }
@@ -139,7 +139,7 @@ impl Fingerprint {
     /// The fingerprint of a whole HTTP request with this body.
     ///
     /// # Panics
-    /// Where the path, the query or a header has 4 GiB, which no request can hold.
+    /// If the path, the query or a header has 4 GiB, which no request can hold.
     pub fn http(request: &HttpRequest<'_>, body: &Body) -> Fingerprint {
         request.body(body).into()
     }

@@ -1,14 +1,14 @@
-//! A number's canonical text, by its exact decimal value, in work bounded by the length of its source text.
+//! The canonical text of a JSON number, from its exact decimal value. The work is bounded by the length of its source.
 
 use super::Error;
 use crate::{json::Number, limits};
 
 /// Beyond this many digits before the point, a number with a fraction is above the greatest double.
 const DOUBLE_POINT_MAX: i64 = 310;
-/// With the first digit this far behind the point, a number is below half the least double, which rounds to zero.
+/// If the first digit is this far after the point, a number is below half the smallest double, and rounds to zero.
 const DOUBLE_POINT_MIN: i64 = -330;
 
-/// What exponents stand for.
+/// Padding for integers whose exponent is written out.
 const ZEROS: &str = match std::str::from_utf8(&[b'0'; limits::FINGERPRINT_INTEGER_DIGITS_MAX]) {
     Ok(zeros) => zeros,
     Err(_) => panic!("zeros are text"),
@@ -17,7 +17,7 @@ const ZEROS: &str = match std::str::from_utf8(&[b'0'; limits::FINGERPRINT_INTEGE
 /// Appends the canonical text: integers in plain decimal, others as ECMAScript writes the nearest double.
 pub(super) fn write_number(out: &mut String, number: &Number) -> Result<(), Error> {
     let text = number.as_str();
-    // What nearly every number is: an integer that already stands in its canonical form.
+    // Fast path: nearly every number is an integer that is already in canonical form.
     if text.len() <= limits::FINGERPRINT_INTEGER_DIGITS_MAX && text.bytes().all(|byte| byte.is_ascii_digit()) {
         out.push_str(text);
         return Ok(());
@@ -31,8 +31,8 @@ pub(super) fn write_number(out: &mut String, number: &Number) -> Result<(), Erro
     if decimal.point >= significant { decimal.write_integer(out) } else { decimal.write_fraction(out) }
 }
 
-/// The value ±0.DIGITS × 10^point, where the digits neither begin nor end with a zero. Zero has no digits. The value is an
-/// integer exactly if the point lies behind all digits.
+/// The value ±0.DIGITS × 10^point, where the digits neither begin nor end with a zero. Zero has no digits. The value is
+/// an integer exactly if the point comes after all digits.
 struct Decimal {
     negative: bool,
     digits: String,
@@ -40,7 +40,7 @@ struct Decimal {
 }
 
 impl Decimal {
-    /// Takes apart a text of JSON's number grammar.
+    /// Parses a text that matches JSON's number grammar.
     fn of(text: &str) -> Decimal {
         let (negative, unsigned) = match text.strip_prefix('-') {
             Some(unsigned) => (true, unsigned),
@@ -81,8 +81,8 @@ impl Decimal {
             out.push('0');
             return Ok(());
         }
-        // The standard library rounds correctly, also with more digits than a double can tell apart. It is given a small
-        // exponent and no leading zeros, so no bound of its own on either is ever reached.
+        // The standard library rounds correctly, even with more digits than a double holds. It gets a small exponent
+        // and no leading zeros, so its own limits on those are never reached.
         let normal = format!("0.{}e{}", self.digits, self.point);
         let nearest: f64 = normal.parse().expect("digits and a small exponent are a number");
         if nearest.is_infinite() {
@@ -100,8 +100,8 @@ impl Decimal {
     }
 }
 
-/// An exponent of any number of digits. Where it doesn't fit, the nearest that does: no text is long enough to have so
-/// many digits that the difference shows.
+/// Parses an exponent of any length, saturating if it is too large. No input can have enough digits to offset a
+/// saturated exponent, so the result is the same.
 fn saturating_exponent(text: &str) -> i64 {
     const FAR: i64 = i64::MAX / 4;
     let (sign, digits) = match text.strip_prefix('-') {

@@ -29,7 +29,7 @@ fn exponents_cost_no_more_than_their_text() {
     assert_eq!(canonical_text("-1.5e99999999999999999999999999"), Err(Error::IntegerTooLong));
     assert_eq!(canonical_text("1e-1000000000"), Ok("0".into()));
     assert_eq!(canonical_text("-1e-99999999999999999999999999"), Ok("0".into()));
-    // Around the width of the integer that holds the exponent.
+    // Exponents around the point where the integer that holds them overflows.
     for exponent in (15..45).flat_map(|zeros| (1..10).map(move |digit| format!("{digit}{}", "0".repeat(zeros)))) {
         assert_eq!(canonical_text(&format!("1.5e{exponent}")), Err(Error::IntegerTooLong), "{exponent}");
         assert_eq!(canonical_text(&format!("1.5e-{exponent}")), Ok("0".into()), "{exponent}");
@@ -94,11 +94,11 @@ fn fractions_are_the_nearest_double() {
     for (text, expected) in cases {
         assert_eq!(canonical_text(text).as_deref(), Ok(expected), "{text}");
     }
-    // The greatest double, and the half way from it to the next power of two, where rounding turns to infinity.
+    // The greatest double is accepted, and a fraction that rounds to infinity is refused.
     let greatest = format!("{:.0}.5", f64::MAX);
     assert_eq!(canonical_text(&greatest).as_deref(), Ok("1.7976931348623157e+308"));
     assert_eq!(canonical_text(&format!("2{}.5", "0".repeat(308))), Err(Error::BeyondDouble));
-    // Half way between two doubles rounds to even, unless a digit far behind says otherwise.
+    // A value halfway between two doubles rounds to even, unless a much later digit breaks the tie.
     let half = "1.00000000000000011102230246251565404236316680908203125";
     assert_eq!(canonical_text(half).as_deref(), Ok("1"));
     let above = format!("{half}{}1", "0".repeat(5000));
@@ -156,7 +156,7 @@ fn a_hand_built_duplicate_is_refused() {
 }
 
 #[test]
-fn digests_come_and_go_as_hex() {
+fn digests_round_trip_as_hex() {
     let fingerprint = Fingerprint::raw(b"x");
     assert_eq!(Fingerprint::from_hex(1, &fingerprint.hex()), Ok(fingerprint));
     assert_ne!(Fingerprint::from_hex(2, &fingerprint.hex()), Ok(fingerprint));
@@ -167,7 +167,7 @@ fn digests_come_and_go_as_hex() {
 }
 
 #[test]
-fn forms_never_meet() {
+fn the_same_content_in_different_forms_has_different_fingerprints() {
     let same = br#"{"a":1}"#;
     assert_ne!(Fingerprint::json_text(same).unwrap(), Fingerprint::raw(same));
     let request = HttpRequest::new("POST", "/");
@@ -180,7 +180,7 @@ fn forms_never_meet() {
 }
 
 #[test]
-fn neighbouring_values_never_run_into_each_other() {
+fn boundaries_between_hashed_values_are_unambiguous() {
     let body = Body::raw(b"");
     let of = |request: HttpRequest<'_>| Fingerprint::http(&request, &body);
     let none: [&str; 0] = [];

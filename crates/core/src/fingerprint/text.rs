@@ -42,14 +42,14 @@ struct Writer<'a> {
 
 /// A member of an object that is being read.
 struct Member {
-    /// Its unescaped name, among the object's names.
+    /// The range of its unescaped name in the buffer of the object's names.
     name: Range<u32>,
     /// `"name":value,` in the output; empty if it is ignored.
     text: Range<u32>,
 }
 
 impl Writer<'_> {
-    /// Reads one value. Without `kept` it is checked and not written.
+    /// Reads one value. If `kept` is `None`, the value is ignored: it is validated but not written.
     fn value(&mut self, kept: Option<&Selected<'_>>) -> Result<(), Error> {
         match self.parser.peek() {
             Some(b'[') => self.array(kept)?,

@@ -1,12 +1,13 @@
-//! Why a text is not JSON, and where. No part of the text is ever in an error: bodies hold secrets, errors go to logs.
+//! JSON syntax errors with their positions. An error never contains any of the text, because bodies hold secrets and
+//! errors are logged.
 
 use std::fmt;
 
-/// A text that was refused.
+/// Why a text is not valid JSON.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("byte {offset}, at {location}: {kind}")]
 pub struct Error {
-    /// The byte of the text, counted from 0, at which it stopped being acceptable.
+    /// The byte offset of the error, from 0.
     offset: usize,
     location: Location,
     kind: Kind,
@@ -17,13 +18,13 @@ impl Error {
         Error { offset, location: Location::default(), kind }
     }
 
-    /// Adds the step that leads from the enclosing value to what is known so far: called from the inside out.
+    /// Prepends a step to the location. It is called as the parser unwinds, from the innermost value outwards.
     pub(super) fn within(mut self, step: Step) -> Error {
         self.location.inner_first.push(step);
         self
     }
 
-    /// The byte of the text, counted from 0, at which it stopped being acceptable.
+    /// The byte offset of the error, from 0.
     pub fn offset(&self) -> usize {
         self.offset
     }
@@ -39,7 +40,7 @@ impl Error {
     }
 }
 
-/// One step from a value into it. Members are counted instead of named: names are content too.
+/// One step of a path into a JSON value. Members are numbered instead of named, because names may be secret too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
     /// The member of an object, counted from 0 in the order of the text.
@@ -48,7 +49,7 @@ pub enum Step {
     Item(usize),
 }
 
-/// The way from the whole text to one value, such as `$.member(2)[0]`: the first item of the third member.
+/// The path from the root to one value. For example, `$.member(2)[0]` is the first item of the third member.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Location {
     inner_first: Vec<Step>,
@@ -84,13 +85,13 @@ pub enum Kind {
     /// U+FEFF before the value, which RFC 8259 forbids senders to add.
     #[error("a byte order mark; send UTF-8 without one")]
     ByteOrderMark,
-    /// Bytes that are no UTF-8, or UTF-8 of a surrogate.
+    /// Invalid UTF-8, which includes encoded surrogates.
     #[error("invalid UTF-8")]
     InvalidUtf8,
     /// The text ends inside a value.
     #[error("the text ends inside a value")]
     UnexpectedEnd,
-    /// Neither a value's first character nor one of the three literals. NaN and Infinity are none.
+    /// No value starts here. `NaN` and `Infinity` are not JSON values.
     #[error("a value is expected: an object, an array, a string, a number, true, false or null")]
     ValueExpected,
     /// A name in double quotes must follow.
@@ -108,25 +109,25 @@ pub enum Kind {
     /// Something follows the value.
     #[error("more text follows the value; send exactly one JSON document")]
     TrailingText,
-    /// A number that RFC 8259 has no form for.
+    /// A number that doesn't match the grammar of RFC 8259.
     #[error("a malformed number")]
     MalformedNumber,
     /// A zero before other digits.
     #[error("a number with a leading zero")]
     LeadingZero,
-    /// U+0000 to U+001F stands unescaped in a string.
+    /// A string contains an unescaped U+0000 to U+001F.
     #[error("a control character in a string; escape it")]
     ControlCharacter,
-    /// A backslash is followed by something that is no escape.
+    /// A backslash starts an invalid escape.
     #[error("an invalid escape in a string")]
     InvalidEscape,
     /// An escaped half of a surrogate pair.
     #[error("an escaped surrogate without its other half, which is no character")]
     LoneSurrogate,
-    /// Two members of one object have one name.
+    /// Two members of an object have the same name.
     #[error("a member name that the object already has; send each member once")]
     DuplicateMember,
-    /// More arrays and objects within each other than the limit.
+    /// Arrays and objects are nested deeper than the limit.
     #[error("arrays and objects are nested too deep")]
     TooDeep,
 }

@@ -1,12 +1,12 @@
-//! A typed reader of one object: fields are taken by name, and what nobody asked for is refused at the end.
+//! A typed reader for a JSON object. Fields are taken by name, and any that remain at the end are rejected as unknown.
 
 use std::borrow::Cow;
 
 use super::Json;
 use crate::limits;
 
-/// A field that is absent, of another type, or unknown. The message says where and what is required. The content is never
-/// in it, but for the name of an unknown field, shortened and only where it looks like a name.
+/// A field that is missing, of the wrong type, or unknown. The message gives its path and what is required. It never
+/// quotes the input, except for an unknown field's name if that is short and looks like an identifier.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FieldError {
@@ -15,17 +15,17 @@ pub enum FieldError {
     Missing {
         /// The field.
         path: String,
-        /// What it takes.
+        /// A description of what is required.
         expected: Cow<'static, str>,
     },
-    /// A field holds something else.
+    /// A field has the wrong type or an invalid value.
     #[error("{path}: {expected} is required, not {found}")]
     Unfit {
         /// The field.
         path: String,
-        /// What it takes.
+        /// A description of what is required.
         expected: Cow<'static, str>,
-        /// What it holds, by kind.
+        /// The kind of value that it has.
         found: &'static str,
     },
     /// A field that this object doesn't have.
@@ -65,7 +65,7 @@ pub struct Fields {
     members: Vec<(String, Json)>,
     /// A bit for each member that was taken; there are at most 64.
     taken: u64,
-    /// Every name asked for: what an unknown name may have been meant to be.
+    /// Every name that was asked for, to suggest one for a misspelt field.
     known: Vec<&'static str>,
 }
 
@@ -75,7 +75,7 @@ impl Fields {
         Fields::at(String::new(), body)
     }
 
-    /// The fields of an object that is at `path` of the body: for items of an array, say.
+    /// The fields of an object at `path` in the body, such as an item of an array.
     pub fn at(path: String, value: Json) -> Result<Fields, FieldError> {
         let shown = if path.is_empty() { "the body" } else { &path };
         match value {
@@ -93,7 +93,7 @@ impl Fields {
 
     /// Any value at all, `None` where the field is absent; unlike elsewhere, `null` is a value here.
     pub fn opt_value(&mut self, name: &'static str) -> Option<Json> {
-        // Most optional fields are absent. Once every member is taken, there is none to find and none to give a hint for.
+        // Fast path for absent optional fields: once every member is taken, none can match or need a hint.
         if self.taken.count_ones() as usize == self.members.len() {
             return None;
         }
@@ -171,7 +171,7 @@ impl Fields {
         }
     }
 
-    /// The fields of an object within.
+    /// The fields of a nested object.
     pub fn object(&mut self, name: &'static str) -> Result<Fields, FieldError> {
         self.opt_object(name)?.ok_or_else(|| self.missing(name, OBJECT))
     }
@@ -196,7 +196,7 @@ impl Fields {
     /// The fields of each object of an array.
     pub fn opt_objects(&mut self, name: &'static str) -> Result<Option<Vec<Fields>>, FieldError> {
         let Some(items) = self.opt_array(name)? else { return Ok(None) };
-        // Three bytes of text would take hundreds.
+        // Limit the count, because three bytes of text (`{},`) become hundreds of bytes of memory.
         if items.len() > limits::MESSAGE_ALL_FIELDS_MAX {
             return Err(self.unfit(name, "a shorter array", "so many items"));
         }
@@ -205,7 +205,7 @@ impl Fields {
         objects.collect::<Result<_, _>>().map(Some)
     }
 
-    /// Refuses the first member that nobody took.
+    /// Fails on the first member that wasn't taken.
     pub fn finish(self) -> Result<(), FieldError> {
         let unknown = (0..self.members.len()).find(|index| self.taken & (1 << index) == 0);
         match unknown {
@@ -217,25 +217,25 @@ impl Fields {
         }
     }
 
-    /// The members that nobody took, by name: for an object that holds one of several kinds. Counts as the finish.
+    /// Returns the members that weren't taken, instead of [`Fields::finish`]. Use it if a member's name selects a
+    /// variant.
     pub fn into_rest(self) -> Vec<(String, Json)> {
         let taken = self.taken;
         let rest = self.members.into_iter().enumerate().filter(|(index, _)| taken & (1 << index) == 0);
         rest.map(|(_, member)| member).collect()
     }
 
-    /// The error that says that the field `name` takes `expected`, and had something unfit of the right type: for rules
-    /// that are known only to whoever reads it.
+    /// Builds the error for a field that has the right type, but breaks a rule that only the caller knows.
     pub fn unfit(&self, name: &str, expected: impl Into<Cow<'static, str>>, found: &'static str) -> FieldError {
         FieldError::Unfit { path: self.path_of(name), expected: expected.into(), found }
     }
 
-    /// The error that says that the field `name` must be given.
+    /// Builds the error for a missing field.
     pub fn missing(&self, name: &str, expected: impl Into<Cow<'static, str>>) -> FieldError {
         FieldError::Missing { path: self.path_of(name), expected: expected.into() }
     }
 
-    /// Where the field `name` is, such as `record.key`.
+    /// The path of the field `name`, such as `record.key`.
     pub fn path_of(&self, name: &str) -> String {
         if self.path.is_empty() { name.to_owned() } else { format!("{}.{name}", self.path) }
     }
@@ -245,7 +245,7 @@ impl Fields {
     }
 }
 
-/// The name of an unknown field as a message may show it, and what to do about it.
+/// The name of an unknown field in a form that is safe to show, and advice about it.
 #[doc(hidden)]
 pub fn unknown_field(name: &str, known: &[&str]) -> (String, String) {
     let advice = nearest(name, known).map_or_else(|| "remove it".to_owned(), |known| format!("did you mean {known}?"));
@@ -260,7 +260,7 @@ fn nearest<'a>(unknown: &str, known: &[&'a str]) -> Option<&'a str> {
     let plain = |name: &str| name.replace(['_', '-'], "").to_ascii_lowercase();
     let wanted = plain(unknown);
     let distances = known.iter().map(|&known| (distance(&wanted, &plain(known)), known));
-    // Two slips of the finger, but never a wholly different short name.
+    // Allow two typos, but fewer in a short name, where two edits make a different word.
     let near = distances.filter(|(far, known)| *far <= 2 && *far * 3 <= known.len());
     near.min_by_key(|(far, _)| *far).map(|(_, known)| known)
 }
@@ -278,7 +278,7 @@ fn parse_u64(text: &str) -> Option<u64> {
     if digits && !leading_zero { text.parse().ok() } else { None }
 }
 
-/// An unknown name as a message may show it: it came from outside, so it may be anything.
+/// An unknown name if it is safe to show, or else a placeholder. It is untrusted input.
 fn shown_name(name: &str) -> String {
     let plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'-');
     if plain && !name.is_empty() && name.len() <= limits::JSON_HINT_NAME_BYTES_MAX {
@@ -288,7 +288,7 @@ fn shown_name(name: &str) -> String {
     }
 }
 
-/// Levenshtein's distance in bytes. Both are as short as a hint's names.
+/// The Levenshtein distance in bytes. Both inputs are short, so quadratic time is fine.
 fn distance(a: &str, b: &str) -> usize {
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.bytes().enumerate() {

@@ -1,12 +1,12 @@
 //! Strict JSON (RFC 8259): a parser, a compact writer and a typed reader of request bodies.
 //!
-//! Two readings of one text are two intents, so whatever leaves room for interpretation is refused: a member named twice
-//! (after unescaping), a lone surrogate, invalid UTF-8, a byte order mark, a second document. Numbers keep their
-//! source text, because a number that went through a double is another number.
+//! If two parsers could read a text differently, they could disagree about whether it is a retry. So anything ambiguous
+//! is refused: a duplicate member name (after unescaping), a lone surrogate, invalid UTF-8, a byte order mark, a second
+//! document. Numbers keep their source text, because converting to a double can change their value.
 //!
-//! Work and memory are bounded by the length of the text: nesting stops at [`crate::limits::JSON_DEPTH_MAX`], names are
-//! compared by sorting, an exponent is never expanded. Errors say where and what, never the content: a body may hold
-//! card numbers, and an error goes to logs.
+//! Time and memory are bounded by the length of the text: nesting stops at [`crate::limits::JSON_DEPTH_MAX`], duplicate
+//! names are found by sorting, and an exponent is never expanded. Errors give the position and the problem but never
+//! the content, because a body may hold card numbers and errors are logged.
 //!
 //! ```
 //! use semel_core::json::Json;
@@ -34,7 +34,7 @@ pub(crate) use write::write_string;
 
 use crate::limits;
 
-/// One JSON value. Members of an object stand in the order of the text.
+/// One JSON value. An object's members keep the order of the text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Json {
     /// `null`
@@ -47,7 +47,7 @@ pub enum Json {
     String(String),
     /// An array.
     Array(Vec<Json>),
-    /// An object. Parsed ones never hold a name twice; whoever builds one by hand keeps to that.
+    /// An object. A parsed one has no duplicate names, and code that builds one must avoid them too.
     Object(Vec<(String, Json)>),
 }
 
@@ -57,9 +57,9 @@ impl Json {
         parse::parse(text, limits::JSON_DEPTH_MAX)
     }
 
-    /// Parses a request body that wraps a caller's value, which may itself be [`limits::JSON_DEPTH_MAX`] deep:
-    /// [`limits::JSON_ENVELOPE_DEPTH`] more levels are allowed. So the caller's value is judged alike whether it came
-    /// inside an HTTP body or on its own; [`crate::fingerprint::canonical`] checks its depth.
+    /// Parses a request body that wraps a caller's value. That value may itself be [`limits::JSON_DEPTH_MAX`] deep, so
+    /// [`limits::JSON_ENVELOPE_DEPTH`] more levels are allowed. The value then has the same limit inside an HTTP body
+    /// as on its own; [`crate::fingerprint::canonical`] enforces it.
     pub fn parse_envelope(text: &[u8]) -> Result<Json, Error> {
         parse::parse(text, limits::JSON_DEPTH_MAX + limits::JSON_ENVELOPE_DEPTH)
     }
@@ -70,7 +70,7 @@ impl Json {
         self.to_text_in(String::new())
     }
 
-    /// The same behind what `out` holds, in the room that it has.
+    /// Like [`Json::to_text`], but appends to `out` and reuses its capacity.
     pub fn to_text_in(&self, mut out: String) -> String {
         write::write_value(&mut out, self);
         out
@@ -81,7 +81,7 @@ impl Json {
         Json::Object(members.into_iter().map(|(name, value)| (name.into(), value)).collect())
     }
 
-    /// A 64-bit number as the decimal string by which JSON carries it: a JSON number loses digits in many readers.
+    /// A 64-bit number as a decimal string, because many parsers would round it as a JSON number.
     pub fn u64_text(value: u64) -> Json {
         Json::String(value.to_string())
     }

@@ -1,17 +1,17 @@
-//! A JSON number as it was written.
+//! A JSON number that preserves its source text.
 
 use std::fmt;
 
-/// The longest text held without an allocation of its own: with it, a number takes no more room than a string's header,
-/// so an array of a million zeros is one allocation.
+/// The longest text that is stored inline. With this size a number is no larger than a `String`, and an array of a
+/// million zeros is one allocation.
 const SHORT_MAX: usize = 22;
 
-/// A number by its exact source text, which always fits RFC 8259's grammar. Equality is of the text: `1` and `1.0`
-/// differ here; [`crate::fingerprint::canonical`] is where they meet.
+/// A number as its exact source text, which always matches the grammar of RFC 8259. Equality compares the text, so `1`
+/// and `1.0` differ. [`crate::fingerprint::canonical`] makes them equal.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Number(Text);
 
-/// The length decides between the two, so that equal texts have equal representations.
+/// The variant depends only on the length, so equal texts have equal representations.
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum Text {
     Short { length: u8, bytes: [u8; SHORT_MAX] },
@@ -19,7 +19,7 @@ enum Text {
 }
 
 impl Number {
-    /// The number that this text is, if all of it is one JSON number.
+    /// Parses a text that is exactly one JSON number.
     pub fn parse(text: &str) -> Option<Number> {
         match super::parse::number_end(text.as_bytes(), 0) {
             Ok(end) if end == text.len() => Some(Number::of_valid(text)),
@@ -27,7 +27,7 @@ impl Number {
         }
     }
 
-    /// Keeps a text that the grammar was checked for.
+    /// Wraps a text that is already known to match the grammar.
     pub(super) fn of_valid(text: &str) -> Number {
         let mut bytes = [0; SHORT_MAX];
         match (bytes.get_mut(..text.len()), u8::try_from(text.len())) {

@@ -1,12 +1,12 @@
-//! The parser: recursive descent over UTF-8 that was checked first, as deep as the limit and no deeper.
+//! A recursive descent JSON parser with a depth limit. It validates the UTF-8 first.
 
 use super::{Error, Json, Kind, Number, Step};
 
-/// Up to here every pair of names is compared, which is faster than sorting; beyond it names are sorted, so that an
-/// object of a hundred thousand members costs n log n.
+/// Up to this many members, duplicates are found by comparing all pairs, which is faster than sorting. Larger objects
+/// are sorted, so that a hundred thousand members cost n log n.
 const PAIRWISE_NAMES_MAX: usize = 16;
 
-/// Parses exactly one document with at most `depth_max` arrays and objects within each other.
+/// Parses exactly one document that is nested at most `depth_max` levels deep.
 pub(super) fn parse(bytes: &[u8], depth_max: usize) -> Result<Json, Error> {
     let mut parser = Parser::start(bytes, depth_max)?;
     let value = parser.value()?;
@@ -18,11 +18,11 @@ pub(crate) struct Parser<'a> {
     text: &'a str,
     /// The bytes of `text`.
     bytes: &'a [u8],
-    /// The next byte to read. Wherever a slice of `text` begins or ends, it stands beside an ASCII byte.
+    /// The next byte to read. `text` is sliced only next to ASCII bytes, so always at character boundaries.
     at: usize,
     /// How many arrays and objects may still be entered.
     depth_left: usize,
-    /// Where the names of all unfinished objects begin, outer objects first: for the offset of a duplicate.
+    /// The offsets of the member names of all open objects, outermost first, to report the position of a duplicate.
     name_offsets: Vec<usize>,
 }
 
@@ -195,7 +195,7 @@ impl<'a> Parser<'a> {
         })
     }
 
-    /// Reads the digits of the `\u` that began at `start`, and its second half where it is a surrogate.
+    /// Reads the digits of the `\u` escape at `start`, and a second escape if it begins a surrogate pair.
     fn unicode_escape(&mut self, start: usize) -> Result<char, Error> {
         let first = self.four_hex(start)?;
         let lone = Error::new(start, Kind::LoneSurrogate);
@@ -232,20 +232,20 @@ impl<'a> Parser<'a> {
         Ok(code)
     }
 
-    /// Steps into the array or object that `at` stands on.
+    /// Enters the array or object at `at`.
     fn enter(&mut self) -> Result<(), Error> {
         self.depth_left = self.depth_left.checked_sub(1).ok_or_else(|| self.error(Kind::TooDeep))?;
         self.advance();
         Ok(())
     }
 
-    /// Steps over the closing bracket or brace that `at` stands on.
+    /// Skips the closing bracket or brace at `at`.
     fn leave(&mut self) {
         self.at += 1;
         self.depth_left += 1;
     }
 
-    /// Steps over one byte and the white space behind it.
+    /// Skips one byte and the white space after it.
     fn advance(&mut self) {
         self.at += 1;
         self.skip_space();
@@ -315,13 +315,13 @@ pub(super) fn number_end(bytes: &[u8], start: usize) -> Result<usize, (usize, Ki
     Ok(at)
 }
 
-/// The first member, by position, whose name an earlier one has.
+/// The index of the first member that repeats an earlier name.
 fn duplicate(members: &[(String, Json)]) -> Option<usize> {
     if members.len() <= PAIRWISE_NAMES_MAX {
         return (1..members.len()).find(|&later| members[..later].iter().any(|(name, _)| *name == members[later].0));
     }
     let mut by_name: Vec<usize> = (0..members.len()).collect();
-    // Unstable sorting allocates nothing; the position settles ties, so that the first of equals comes first.
+    // An unstable sort allocates nothing. Ties are broken by index, so equal names keep their order.
     by_name.sort_unstable_by(|&a, &b| members[a].0.cmp(&members[b].0).then(a.cmp(&b)));
     by_name.windows(2).filter(|pair| members[pair[0]].0 == members[pair[1]].0).map(|pair| pair[1]).min()
 }

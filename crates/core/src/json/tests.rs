@@ -4,7 +4,7 @@ mod fields;
 mod properties;
 
 fn refused(text: impl AsRef<[u8]>) -> (Kind, usize) {
-    let error = Json::parse(text.as_ref()).expect_err("the text is to be refused");
+    let error = Json::parse(text.as_ref()).expect_err("the text should be refused");
     (error.kind(), error.offset())
 }
 
@@ -56,7 +56,7 @@ fn numbers_keep_their_text() {
 }
 
 #[test]
-fn what_is_not_one_document_is_refused_where_it_fails() {
+fn invalid_documents_are_refused_with_the_right_kind_and_offset() {
     let cases: &[(&[u8], Kind, usize)] = &[
         (b"", Kind::Empty, 0),
         (b" \n", Kind::Empty, 2),
@@ -122,7 +122,7 @@ fn what_is_not_one_document_is_refused_where_it_fails() {
 }
 
 #[test]
-fn a_name_twice_is_refused_at_any_depth_and_size() {
+fn a_duplicate_name_is_refused_at_any_depth_and_size() {
     assert_eq!(refused(r#"{"a":1,"a":2}"#), (Kind::DuplicateMember, 7));
     assert_eq!(refused(r#"{"a":1,"\u0061":2}"#), (Kind::DuplicateMember, 7));
     assert_eq!(refused(r#"[{"x":{"y":1, "z":2 ,"y":3}}]"#), (Kind::DuplicateMember, 21));
@@ -158,7 +158,7 @@ fn depth_ends_at_the_limit() {
 }
 
 #[test]
-fn an_error_says_where_and_nothing_of_what() {
+fn an_error_gives_the_position_but_no_content() {
     let error = Json::parse(br#"{"secret":1,"card":[{"number":"4242","cvc":[0,12x]}]}"#).unwrap_err();
     assert_eq!(
         error.to_string(),
@@ -172,8 +172,8 @@ fn an_error_says_where_and_nothing_of_what() {
     assert_eq!(error.location().to_string(), "$[0][1].member(2)");
 }
 
-/// The longest body of each kind takes well under a second alone on a machine; where work grows with the square of the
-/// length, it takes many minutes. The bound is far from both, so that a busy machine doesn't fail it.
+/// The longest body of each kind takes well under a second on an idle machine, and would take many minutes in quadratic
+/// time. The limit is far from both, so that a busy machine doesn't fail the test.
 #[test]
 fn hostile_texts_take_linear_time() {
     let length = limits::REQUEST_BYTES_MAX;

@@ -1,4 +1,4 @@
-//! Compact JSON text from a value.
+//! A compact JSON serializer.
 
 use super::{Json, parse::plain_length};
 
@@ -34,16 +34,16 @@ pub(super) fn write_value(out: &mut String, value: &Json) {
     }
 }
 
-/// So many bytes are looked at as one, up to the first that must be escaped: in a body in base64 there is none.
+/// Strings are scanned in blocks of this size until one needs escaping. A base64 body never does.
 const BLOCK: usize = 64;
 
-/// Whether any byte must be escaped. Without a way out in the middle: so it takes a few instructions for all of them.
+/// Whether any byte must be escaped. It has no early exit, so that the compiler can vectorize it.
 fn has_escapes(block: &[u8; BLOCK]) -> bool {
     block.iter().fold(false, |found, byte| found | (*byte < 0x20) | (*byte == b'"') | (*byte == b'\\'))
 }
 
-/// Writes a string literal that escapes only what must be: the quote, the backslash and U+0000 to U+001F, in their
-/// short form where there is one, else as `\u00xx` in lower case. The canonical text hangs on exactly this.
+/// Writes a string literal that escapes only the quote, the backslash and U+0000 to U+001F. It uses the short form if
+/// there is one, and otherwise `\u00xx` in lower case. Fingerprints depend on exactly this output.
 pub(crate) fn write_string(out: &mut String, string: &str) {
     const HEX: [char; 16] = ['0', '1', '2', '3', '4', '5', '6', '7', '8', '9', 'a', 'b', 'c', 'd', 'e', 'f'];
     out.reserve(string.len() + 2);

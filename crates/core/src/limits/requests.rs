@@ -1,108 +1,110 @@
-//! Bounds of requests as they arrive.
+//! Limits on incoming requests, and the parameters of load shedding and throttling.
 
 use std::ops::RangeInclusive;
 
-/// Pause within a body after which it is given up by default, ms.
+/// Default idle timeout while a request's body is received, ms.
 pub const BODY_IDLE_MS: u64 = 30_000;
-/// What can be chosen for it, ms.
+/// Allowed range of the body idle timeout, ms.
 pub const BODY_IDLE_MS_RANGE: RangeInclusive<u64> = 100..=3_600_000;
-/// Time from the first byte of a request's head to its last by default, ms.
+/// Default timeout for receiving a request's headers, from their first byte, ms.
 pub const HEAD_TIMEOUT_MS: u64 = 10_000;
-/// What can be chosen for it, ms.
+/// Allowed range of the header timeout, ms.
 pub const HEAD_TIMEOUT_MS_RANGE: RangeInclusive<u64> = 100..=600_000;
-/// Fields of a head by default.
+/// Default limit on a request's header fields.
 pub const HEAD_FIELDS_MAX: usize = 100;
-/// What can be chosen for it: what common clients and proxies send, up to what is still looked through at once.
+/// Allowed range of the limit on header fields: from what common clients and proxies send, to what is still quick to
+/// scan.
 pub const HEAD_FIELDS_MAX_RANGE: RangeInclusive<u64> = 16..=1000;
-/// Largest head by default, bytes.
+/// Default limit on the size of a request's headers, bytes.
 pub const HEAD_BYTES_MAX: usize = 16 << 10;
-/// What can be chosen for it, bytes: the library that reads HTTP/1 wants 8 KiB at least.
+/// Allowed range of the limit on the headers' size, bytes. The HTTP/1 library needs at least 8 KiB.
 pub const HEAD_BYTES_MAX_RANGE: RangeInclusive<u64> = (8 << 10)..=(1 << 20);
-/// Streams of an HTTP/2 connection by default.
+/// Default limit on the concurrent streams of an HTTP/2 connection.
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 256;
-/// What can be chosen for it.
+/// Allowed range of the limit on concurrent streams.
 pub const STREAMS_PER_CONNECTION_MAX_RANGE: RangeInclusive<u64> = 1..=65_536;
-/// What can be chosen for the requests of one token, or of one tenant, a second.
+/// Allowed range of the rate limit for one token or tenant, in requests per second.
 pub const REQUESTS_PER_S: RangeInclusive<u64> = 1..=1 << 24;
-/// Callers whose requests are counted; of more, those that called last.
+/// Most callers that the rate limiter tracks. The most recent are kept.
 pub const RATED_CALLERS_KEPT_MAX: usize = 65_536;
 
-/// What all connections of a port make the process keep, bytes: answers that their clients have not taken, requests that are
-/// not answered. A hundred of the largest requests at once are well below it.
+/// Memory budget for all connections of a port, bytes. It covers unanswered requests, and responses that clients
+/// haven't read yet. A hundred of the largest requests at once are well below it.
 pub const CONNECTIONS_KEPT_BYTES_MAX: usize = 512 << 20;
-/// What a request that is answered, or an item of a session, takes at least, bytes.
+/// The minimum that a request in progress, or an item of a session, is charged to the memory budget, bytes.
 pub const REQUEST_KEPT_BYTES: usize = 4 << 10;
-/// Pieces of answers from this size on count by themselves, bytes.
+/// Response chunks of at least this size are charged to the memory budget individually, bytes.
 pub const PIECE_KEPT_BYTES: usize = 1 << 10;
-/// An answer with outcomes up to this size is written as JSON at once, bytes. Larger ones are written one at a time.
+/// A response whose outcomes are up to this size is serialized to JSON at once, bytes. Larger ones take turns.
 pub const WRITTEN_FREELY_BYTES_MAX: usize = 64 << 10;
-/// Records of a list that are examined in one step: nothing is applied and nobody else's list goes on meanwhile.
+/// Records that a list call examines in one step. A step blocks the state machine and all other list calls.
 pub const PAGE_STEP_RECORDS: usize = 64;
-/// How long a node searches for what an upgrade leaves to the operator, ms.
+/// How long a node searches for records that need an operator's attention before an upgrade, ms.
 pub const UPGRADE_SEARCH_MS: u32 = 10_000;
-/// Items of a batch that are read, judged or written in one step.
+/// Items of a batch that are parsed, evaluated or serialized in one step.
 pub const BATCH_STEP_ITEMS: usize = 16;
-/// Once an item has found nobody to decide it, a batch that has lasted so long begins no further one, ms.
+/// Once an item has failed because the cluster is unavailable, a batch that is older than this starts no further item,
+/// ms.
 pub const BATCH_UNDECIDED_MS: u64 = 1000;
-/// While it is read, a batch of the shortest items takes about so many times its text in memory.
+/// While it is parsed, a batch of the shortest items takes about this multiple of its text's size in memory.
 pub const BATCH_READ_TIMES: usize = 40;
-/// Long work that waits for its turn looks whether that is free after so long, even where nobody has said so, ms.
+/// Long work that waits for its turn checks again after this time, even without a notification, ms.
 pub const TURN_LOOK_MS: u64 = 50;
-/// From so many requests at once on a connection of HTTP/2, their answers are gathered before they are sent.
+/// From this many concurrent requests on an HTTP/2 connection, their responses are coalesced before they are sent.
 pub const ANSWERS_GATHERED_FROM: usize = 8;
-/// Room in which a message of gRPC is read or written to begin with, bytes: every call has its own, also one that waits.
+/// Initial buffer capacity for a gRPC message, bytes. It is small because every call has its own, even while it waits.
 pub const MESSAGE_BYTES_USUAL: usize = 512;
-/// Messages of a stream that are ready together are sent together, up to about so many bytes.
+/// Messages of a stream that are ready at the same time are sent together, up to about this many bytes.
 pub const MESSAGES_JOINED_BYTES: usize = 32 << 10;
-/// The body of a request below so many bytes is copied out of its connection's buffer.
+/// A request body below this size is copied, so that it doesn't keep its connection's whole buffer alive, bytes.
 pub const BODY_COPIED_BYTES: usize = 2 << 10;
-/// Room in which an answer is written as JSON to begin with, bytes.
+/// Initial buffer capacity for a JSON response, bytes.
 pub const JSON_BYTES_USUAL: usize = 512;
 
-// Overload.
+// Load shedding.
 
-/// Claims that came as calls of their own and are worked on at once; further ones wait in line.
+/// Most individual claims, outside sessions and batches, that are processed at once. Further ones are queued.
 pub const ADMITTED_MAX: usize = 1024;
-/// Longest wait in that line, ms: a burst, or a change of leader, is sat out.
+/// Longest wait in the admission queue, ms. It is long enough to outlast a burst or a change of leader.
 pub const LINE_WAIT_MS_MAX: u64 = 3000;
-/// A line that was never empty for so long is no burst, but overload, ms.
+/// A queue that hasn't been empty for this long indicates overload and not a burst, ms.
 pub const LINE_STANDING_MS: u64 = 2000;
-/// Longest wait in it then, ms.
+/// Longest wait in the admission queue under overload, ms.
 pub const LINE_STANDING_WAIT_MS_MAX: u64 = 250;
-/// When a claim that was shed should come back, ms: long enough to call back a claim of each connection one by one.
+/// Range of the retry delay for a shed claim, ms. It is wide enough to spread out one retry for every connection.
 pub const SHED_RETRY_AFTER_MS: RangeInclusive<u64> = 1000..=30_000;
-/// Within that, so long after the one that was shed before it, ms.
+/// Each shed claim's retry is scheduled this long after the previous one's, within that range, ms.
 pub const SHED_APART_MS: u64 = 3;
-/// A tenant that has more claims than this at a node when one of them is shed is a crowd, and thinned.
+/// If a tenant has more claims than this on a node when one is shed, it gets an adaptive concurrency limit.
 pub const CROWD_CLAIMS: usize = 2 * ADMITTED_MAX;
-/// It keeps at least so many places.
+/// The lowest value of the adaptive concurrency limit.
 pub const CROWD_PLACES_MIN: usize = 64;
-/// It gets fewer while the node's workers are busy for this share of the time, and else more.
+/// The adaptive limit shrinks while the workers' utilization is at least this, and grows otherwise.
 pub const CROWD_BUSY_SHARE: f64 = 0.9;
-/// Between two looks at that, ms.
+/// How often the adaptive limit is adjusted, ms.
 pub const CROWD_LOOK_MS: u64 = 100;
-/// How long it is thinned before the line is tried again, ms.
+/// How long the adaptive limit stays in force before the queue is tried again, ms.
 pub const CROWD_THINNED_MS_MAX: u64 = 60_000;
-/// Between two of its refusals, µs; none waits longer than `LINE_WAIT_MS_MAX`.
+/// Spacing of the rejections under the adaptive limit, µs. None is delayed by more than `LINE_WAIT_MS_MAX`.
 pub const CROWD_REFUSED_APART_US: u64 = 500;
-/// Connections beyond `connections_max` that are ended as fast as they come.
+/// The burst of connections beyond `connections_max` that are closed without delay.
 pub const TURNED_AWAY_AT_ONCE: u32 = 1024;
-/// Further ones are ended so far apart, ms.
+/// After that burst, excess connections are closed at this interval, ms.
 pub const TURNED_AWAY_APART_MS: u64 = 5;
 
-// Floods.
+// The tenant throttle, which slows down a tenant that floods a node while another tenant is active.
 
-/// Calls a second, for each processor, that a tenant's flood is slowed to by default while another tenant calls.
+/// Default rate to which a flooding tenant is throttled, in calls per second and processor.
 pub const FLOOD_PER_S_PER_PROCESSOR: u32 = 1000;
-/// So many bytes of an outcome or a checkpoint count as one call more: about what a claim gives the disk to write.
+/// This many bytes of an outcome or checkpoint count as one more call. It is about what a claim writes to disk.
 pub const FLOOD_CALL_BYTES: usize = 512;
-/// What that rate allows in so long may come at once, and is no flood, ms.
+/// The throttle's burst allowance, as this much time at its rate, ms.
 pub const FLOOD_BURST_MS: u64 = 250;
-/// How long after a modest tenant's last call floods are slowed for it, ms.
+/// How long the throttle stays active after a quiet tenant's last call, ms.
 pub const FLOOD_SLOWED_MS: u64 = 250;
-/// Longest wait of a call in a flood, ms; one that would have to wait longer is refused.
+/// Longest delay of a throttled call, ms. A call that would have to wait longer is refused.
 pub const FLOOD_WAIT_MS_MAX: u64 = 3000;
-/// Longest wait of an owner's command, which is never refused, ms: its lease runs meanwhile.
+/// Longest delay of an owner's command, ms. It is never refused, and must not wait long because its lease is running.
 pub const FLOOD_OWNER_WAIT_MS_MAX: u64 = 50;
-/// Items of a batch that go on together in a flood.
+/// How many items of a throttled batch are released together.
 pub const FLOOD_BATCH_ITEMS: usize = 8;

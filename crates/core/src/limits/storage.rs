@@ -1,13 +1,13 @@
-//! Bounds of what lies on a disk: the log, the store with its engines and its overlay, snapshots.
+//! Limits and tuning of storage: the log, the store's engines and overlay, and snapshots.
 
 use super::{CHECKPOINT_BYTES_MAX, OUTCOME_BYTES_MAX, WAL_SEGMENT_BYTES_DEFAULT};
 
 // Memory.
 
-/// How long the allocator keeps what was freed before it goes back to the system, ms.
+/// How long the allocator keeps freed memory before it returns it to the operating system, ms.
 pub const FREED_KEPT_MS: std::ffi::c_long = 50;
-/// Bytes of the stack that are overwritten after a keyed hash. Optimized for x86-64, a hash uses about 1,700 bytes, and leaves copies
-/// of its key in the first 1,200.
+/// Bytes of the stack that are wiped after a keyed hash. In an optimized x86-64 build, a hash uses about 1,700 bytes,
+/// and leaves copies of its key in the first 1,200.
 pub const STACK_WIPED_BYTES: usize = if cfg!(debug_assertions) {
     16 << 10
 } else if cfg!(target_arch = "x86_64") {
@@ -16,73 +16,75 @@ pub const STACK_WIPED_BYTES: usize = if cfg!(debug_assertions) {
     4 << 10
 };
 
-// Long work.
+// Pacing of background work, such as compactions, snapshots and backups.
 
-/// Bytes that long work gets through between two looks at the clock.
+/// Bytes that background work processes between two reads of the clock.
 pub const GIVE_WAY_BYTES: usize = 8 << 10;
-/// For how long it keeps its processor at least, before it offers that to other threads.
+/// How long background work runs before it yields the CPU to other threads.
 pub const GIVE_WAY_AFTER: std::time::Duration = std::time::Duration::from_micros(100);
-/// Long work that has time rests after working for so long.
+/// Background work that is ahead of schedule sleeps after running for this long.
 pub const LEISURE_STRETCH: std::time::Duration = std::time::Duration::from_millis(1);
-/// It rests so many times as long as it has worked, while somebody writes.
+/// While writes are arriving, it sleeps this many times as long as it has run.
 pub const LEISURE_RESTS: u32 = 3;
-/// But no longer at a time: a disk that hung once is not waited for again.
+/// The longest such sleep. Without this limit, one disk stall would be followed by an even longer sleep.
 pub const LEISURE_REST_MAX: std::time::Duration = std::time::Duration::from_millis(20);
-/// It has time only on a disk with so many times as much free as it writes and as comes meanwhile.
+/// Background work is slowed only if the disk's free space is this multiple of its output plus the writes meanwhile.
 pub const LEISURE_ROOM: u64 = 2;
 
 // Disk.
 
-/// Bytes of a large file that are written at a time, also the zeros of one that is filled ahead of use. Linux caches the file in
-/// pieces of this size, and goes through a whole one at every write and sync.
+/// Size of each write to a large file, including the zeros of preallocation, bytes. Linux caches the file in units of
+/// the write size, and processes a whole unit at every later write and sync.
 pub const DISK_PIECE_BYTES: usize = 64 << 10;
-/// Bytes of a large file that are written before it is synced, at most: the log's syncs wait behind them.
+/// Most bytes that are written to a large file between syncs. The log's syncs have to wait for them.
 pub const DISK_UNSYNCED_BYTES_MAX: u64 = 1 << 20;
-/// The same, where there is time to spare. A sync of the log waits a quarter as long behind them.
+/// Bytes between syncs on a fast disk. The log's syncs then wait a quarter as long as with the maximum.
 pub const DISK_UNSYNCED_BYTES_MIN: u64 = 256 << 10;
-/// A disk whose syncs would let such a file grow by fewer bytes a second has none to spare.
+/// The rate at which a large file should be able to grow, bytes per second. Slower disks get more bytes between syncs.
 pub const DISK_PACED_BYTES_PER_S: u64 = 100 << 20;
 
 // The log.
 
-/// Fewest bytes of a segment.
+/// Smallest segment, bytes.
 pub const WAL_SEGMENT_BYTES_MIN: u64 = 1 << 20;
-/// Largest payload of a frame, bytes: no length above it is believed. A segment grows for one that doesn't fit.
+/// Largest payload of a frame, bytes. A larger length means corruption. A segment is extended if a frame doesn't fit.
 pub const WAL_PAYLOAD_BYTES_MAX: usize = 32 << 20;
-/// Largest payload of what every segment repeats at its head (vote, purge, each peer mark), bytes.
+/// Largest payload of the frames that every segment repeats (vote, purge and peer marks), bytes.
 pub const WAL_REPEATED_BYTES_MAX: usize = 1 << 10;
 /// Most peers whose marks are kept.
 pub const WAL_PEER_MARKS_MAX: usize = 64;
 /// Most calls that wait for the writer; a call beyond them is refused.
 pub const WAL_QUEUE_CALLS_MAX: usize = 1 << 16;
-/// Bytes of payload that wait for the writer before further calls are refused.
+/// Queued bytes at which further calls are refused.
 pub const WAL_QUEUE_BYTES_MAX: u64 = 32 << 20;
-/// Bytes that one write takes before it's synced; one larger frame is written alone.
+/// Most bytes in one write and sync. A larger frame is written alone.
 pub const WAL_BATCH_BYTES_MAX: usize = 4 << 20;
-/// A batch below so many bytes takes along what comes while it is encoded.
+/// A batch below this size also takes the calls that arrive while it is being encoded, bytes.
 pub const WAL_GATHERED_BYTES_MAX: usize = 256 << 10;
-/// Looks of the log's writer for the next call after a batch, before it falls asleep: about 20 µs on an idle processor.
+/// How many times the writer spins for the next call before it sleeps. That takes about 20 µs on an idle processor.
 pub const WAL_LOOKS_BEFORE_SLEEP: u32 = 50;
-/// It looks only where the last call came within this time: one that has to cross a network first never does.
+/// The writer spins only if the previous call arrived within this time. A call that must cross a network never does.
 pub const WAL_CALL_SOON: std::time::Duration = std::time::Duration::from_micros(100);
-/// Time without new calls after which the writer seals what it acknowledged last. Half of what the format promises:
-/// the sync needs the rest.
+/// Idle time after which the writer appends a seal frame. With its sync, the last batch is proven durable in about 10
+/// ms.
 pub const WAL_SEAL_AFTER: std::time::Duration = std::time::Duration::from_millis(5);
-/// Bytes of frames from one remembered place to the next: what a read passes over at most.
+/// Distance between the points of the log's sparse index, bytes. A read skips at most this much.
 pub const WAL_POINT_BYTES: u64 = 64 << 10;
-/// Bytes that the scrub reads between two rests.
+/// Bytes that a scrub reads between two pauses.
 pub const SCRUB_STEP_BYTES: u64 = 1 << 20;
-/// Bytes that the scrub reads a second, about: little beside what a disk can do, and 100 GiB in under an hour.
+/// Approximate rate of a scrub, bytes per second. It is a small load for a disk, and covers 100 GiB in under an hour.
 pub const SCRUB_BYTES_PER_S: u64 = 32 << 20;
-/// Bytes read from a segment at a time: they are still in the processor's cache when they are looked at.
+/// Bytes that are read from a segment at a time. They are few enough to stay in the CPU cache until they are decoded.
 pub const WAL_READ_CHUNK_BYTES: usize = 128 << 10;
-/// Bytes of it that are searched for a frame at a time: the zeros at their end are passed over again for each frame in front.
+/// Bytes that recovery searches for a frame at a time. It is small because a chunk's trailing zeros are rescanned for
+/// each frame.
 pub const WAL_SEARCHED_BYTES: usize = 8 << 10;
-/// Between two looks for room for the next segment, while there is none.
+/// Retry interval for allocating the next segment while the disk is full.
 pub const WAL_ROOM_AGAIN: std::time::Duration = std::time::Duration::from_millis(250);
-/// This part of a segment is kept for votes and memberships while there is no room for the next one.
+/// While the disk has no space for the next segment, one part in this many of a segment is reserved for votes and
+/// membership changes.
 pub const WAL_ROOM_KEPT: u64 = 16;
-/// Segments without entries that wait to be used again; others are removed.
+/// Most retired segments that are kept for recycling. Others are deleted.
 pub const WAL_RETIRED_MAX: usize = 2;
 /// Copies of torn tails that are kept; older ones are removed.
 pub const WAL_TORN_COPIES_MAX: usize = 8;
@@ -93,38 +95,38 @@ const _: () = assert!(WAL_PAYLOAD_BYTES_MAX < u32::MAX as usize / 2);
 
 // ---- The store's engines ----
 
-/// Rows an engine without read views of its own hands over under one lock.
+/// Most rows in one page of a scan, for an engine without native snapshots. A page is read under a lock.
 pub const STORE_SCAN_PAGE_ROWS: usize = 256;
 
-/// Bytes after which such a page ends, however few its rows.
+/// Size at which such a page ends early, bytes.
 pub const STORE_SCAN_PAGE_BYTES: usize = 1 << 20;
-/// fjall: blocks kept in memory. Filters come on top, about 2 bytes for a record.
+/// fjall: size of the block cache, bytes. Bloom filters take about 2 more bytes for each record.
 pub const FJALL_CACHE_BYTES: u64 = 32 << 20;
-/// fjall: size of the overlay's active layer at which it becomes a table, bytes.
+/// fjall: size at which the overlay's active layer is flushed, bytes.
 pub const FJALL_FLUSH_BYTES: usize = 16 << 20;
-/// fjall: for so many bytes of tables, changes may wait another millisecond to be flushed.
+/// fjall: the flush interval grows by a millisecond for this many bytes in the store.
 pub const FJALL_BYTES_PER_FLUSH_MS: u64 = 4 << 10;
-/// fjall: how long at most, ms.
+/// fjall: the longest flush interval, ms.
 pub const FJALL_FLUSH_MS_MAX: u64 = 15_000;
-/// fjall: batches that are not merged yet, at which the next one waits: a read looks into the filter of each.
+/// fjall: uncompacted batches at which writes stall, because every read must check the filter of each.
 pub const FJALL_RUNS_MAX: usize = 24;
-/// sled: pages kept in memory.
+/// sled: size of the page cache, bytes.
 pub const SLED_CACHE_BYTES: u64 = 32 << 20;
-/// sled: overwritten values remembered for one read view; beyond it, writers wait for the reader.
+/// sled: most bytes of pre-images for one read view. Beyond that, writers wait for the reader.
 pub const SLED_VIEW_BYTES: usize = 16 << 20;
 /// sled: bytes of one batch of a bulk load.
 pub const SLED_LOAD_BATCH_BYTES: usize = 256 << 10;
-/// sled: changes for each round in which replaced pages are freed after a batch. A round frees up to 512 pages.
+/// sled: one garbage collection round runs for this many changes in a batch. A round frees up to 512 pages.
 pub const SLED_CHANGES_PER_COLLECTION: usize = 128;
-/// sled: such rounds after any batch; a page is freed in the third round after it was replaced.
+/// sled: the fewest collection rounds after a batch. A page is freed in the third round after it was replaced.
 pub const SLED_COLLECTIONS_MIN: usize = 3;
-/// sled: how often its lock is asked for before the files count as another process's.
+/// sled: attempts to take its lock before the files are assumed to be in use by another process.
 pub const SLED_LOCK_TRIES: u32 = 200;
-/// sled: free bytes for each byte of a batch, without which it is not written: whole pages are.
+/// sled: free bytes required for each byte of a batch, because it rewrites whole pages.
 pub const SLED_ROOM_FACTOR: u64 = 4;
-/// sled: free bytes beside them, of its segments and of what is logged meanwhile.
+/// sled: further free bytes required, for its segments and for what the log writes meanwhile.
 pub const SLED_ROOM_BYTES: u64 = 4 << 20;
-/// sled: the pause between two such tries.
+/// sled: the pause between two attempts to take its lock.
 pub const SLED_LOCK_PAUSE: std::time::Duration = std::time::Duration::from_millis(5);
 
 const _: () = assert!(2 * FJALL_FLUSH_BYTES < OVERLAY_BYTES_MAX);
@@ -132,44 +134,44 @@ const _: () = assert!(SLED_CACHE_BYTES + SLED_VIEW_BYTES as u64 <= 64 << 20);
 
 // ---- The overlay over the engine ----
 
-/// Size of the overlay's active layer at which it is flushed, bytes, unless the engine wants another.
+/// Default size at which the overlay's active layer is flushed, bytes. An engine can override it.
 pub const OVERLAY_FLUSH_BYTES: usize = 2 << 20;
-/// Age of changes at which they are flushed, ms, likewise.
+/// Default interval between flushes, ms. An engine can override it.
 pub const OVERLAY_FLUSH_MS: u64 = 1000;
-/// Size of what is not flushed yet at which proposals wait, bytes.
+/// Size of the unflushed changes at which proposals wait, bytes.
 pub const OVERLAY_BYTES_MAX: usize = 48 << 20;
-/// Heads that the overlay holds encoded lie in chunks of so many bytes.
+/// Size of the chunks in which the overlay stores encoded heads, bytes.
 pub const OVERLAY_CHUNK_BYTES: usize = 64 << 10;
-/// Removed keys that a reader steps over before it lets entries be applied again: a few milliseconds.
+/// Most tombstones that a scan skips before it releases the state's lock. That takes a few milliseconds.
 pub const STRETCH_REMOVED_MAX: usize = 2048;
 /// Entries of the deadline index that are read from the engine at a time.
 pub const DEADLINES_READ_AHEAD: usize = 256;
-/// Records of which the overlay remembers what a look found.
+/// Slots in the cache of record heads.
 pub const OVERLAY_LOOKED_MAX: usize = 4096;
-/// A head that counts for more, without a body that stands by itself, is not remembered, bytes.
+/// Largest head that is cached, not counting a separately stored body, bytes.
 pub const OVERLAY_LOOKED_BYTES_MAX: u64 = 2 << 10;
-/// With more steps than this, a request is remembered whatever its size, because each of them reads it.
+/// A request with more steps than this is cached whatever its size, because each step reads it.
 pub const OVERLAY_WIDE_STEPS: usize = 8;
-/// How many such requests are remembered.
+/// Most such requests that are cached.
 pub const OVERLAY_WIDE_MAX: usize = 16;
 
 // ---- Snapshot files ----
 
-/// Rows are gathered into chunks of about so many bytes, each with a checksum of its own.
+/// Rows are grouped into checksummed chunks of about this many bytes.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
-/// Longest key of a row, bytes: its length has two bytes.
+/// Longest key of a row, bytes. Its length is stored in two bytes.
 pub const SNAPSHOT_KEY_BYTES_MAX: usize = u16::MAX as usize;
 /// Largest row, bytes: lengths, key and value.
 pub const SNAPSHOT_ROW_BYTES_MAX: usize = 16 << 20;
-/// Largest content of a frame, bytes: a chunk is ended by the row that reaches its size.
+/// Largest content of a frame, bytes. A chunk can exceed its nominal size by one row.
 pub const SNAPSHOT_FRAME_BYTES_MAX: usize = SNAPSHOT_CHUNK_BYTES + SNAPSHOT_ROW_BYTES_MAX;
 /// Longest encoded log id, bytes.
 pub const SNAPSHOT_LOG_ID_BYTES_MAX: usize = 256;
 /// Largest encoded membership, bytes.
 pub const SNAPSHOT_MEMBERSHIP_BYTES_MAX: usize = 64 << 10;
-/// A file travels to a peer in pieces of at most so many bytes.
+/// A file is sent to a peer in pieces of at most this many bytes.
 pub const SNAPSHOT_PIECE_BYTES: usize = 1 << 20;
-/// Good files kept, and how many there must be before the log forgets what the older one holds.
+/// How many good files are kept. The log is not purged until there are this many.
 pub const SNAPSHOTS_KEPT: usize = 2;
 
 const _: () = assert!(SNAPSHOT_ROW_BYTES_MAX > 2 * OUTCOME_BYTES_MAX as usize + CHECKPOINT_BYTES_MAX as usize);

@@ -1,4 +1,4 @@
-//! Backups that are cut, flipped, swapped and filled with strangers; resumed ones; and the bytes of format 1.
+//! Tests of backups: corruption, unexpected files, resumed downloads, and the golden bytes of format 1.
 
 mod ring_merge;
 
@@ -32,7 +32,7 @@ use crate::{
     },
 };
 
-/// A state with a tenant, without randomness: the golden files are made of it.
+/// A deterministic state with one tenant, from which the golden files are made.
 fn state(is_final: bool) -> MemoryState {
     let wrapped = |byte| Wrapped { wrapping_id: 0, bytes: Blob(vec![byte; 32].into()) };
     let init = Init {
@@ -59,7 +59,7 @@ fn state(is_final: bool) -> MemoryState {
     state
 }
 
-/// The state as a view of an engine, with what is a node's own beside it.
+/// The state as a view of an engine, plus a node-local row and a key ring row, which a backup must leave out.
 fn view(state: &MemoryState) -> View {
     let engine = MemoryEngine::new();
     let mut rows: Vec<_> = state.dump().into_iter().map(|(key, value)| (Bytes::from(key), value)).collect();
@@ -99,7 +99,7 @@ fn flaw(dir: &Path) -> (String, u64, String) {
 }
 
 #[test]
-fn a_backup_is_whole_and_holds_all_but_what_is_the_nodes_own() {
+fn a_backup_verifies_and_holds_everything_but_node_local_rows() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path().join("b");
     let manifest = backup(&dir);
@@ -136,7 +136,7 @@ fn a_final_backup_says_so_and_only_a_restore_clears_it() {
 }
 
 #[test]
-fn parts_go_on_where_they_were_left() {
+fn writing_parts_resumes_at_any_offset() {
     let temporary = tempfile::tempdir().unwrap();
     let (written, bytes) = written(temporary.path(), false);
     for cut in [0, 1, 99, 100, 101, 250, bytes.len()] {
@@ -154,7 +154,7 @@ fn parts_go_on_where_they_were_left() {
 }
 
 #[test]
-fn strangers_links_and_wrong_sizes_are_refused_before_anything_is_read() {
+fn unexpected_files_links_and_wrong_sizes_are_refused() {
     let temporary = tempfile::tempdir().unwrap();
     let fresh = |name: &str| {
         let dir = temporary.path().join(name).join("b");
@@ -194,7 +194,7 @@ fn strangers_links_and_wrong_sizes_are_refused_before_anything_is_read() {
     assert!(matches!(verify(&temporary.path().join("nowhere"), &mut |_| {}), Err(BackupError::Damaged { .. })));
 }
 
-/// The manifest of a backup, made to fit whatever parts there are now.
+/// The manifest with its checksums recomputed from the parts as they are on disk.
 fn refit(dir: &Path, manifest: &Manifest) -> Manifest {
     use sha2::{Digest, Sha256};
     let contents: Vec<Vec<u8>> =
@@ -206,7 +206,7 @@ fn refit(dir: &Path, manifest: &Manifest) -> Manifest {
 }
 
 #[test]
-fn every_flipped_bit_and_every_cut_is_found() {
+fn every_flipped_bit_and_truncation_is_detected() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path().join("b");
     let manifest = backup(&dir);
@@ -220,7 +220,7 @@ fn every_flipped_bit_and_every_cut_is_found() {
             fs::write(&path, &damaged).unwrap();
             flaw(&dir);
             if name != MANIFEST {
-                // Where the checksums are made to fit, the format beneath still finds it.
+                // Even if the manifest's checksums match, the snapshot format's own checks find the damage.
                 fs::write(dir.join(MANIFEST), refit(&dir, &manifest).encode()).unwrap();
                 let (part, ..) = flaw(&dir);
                 assert!(part.starts_with("part-"), "{name} at {at}: {part}");
@@ -237,7 +237,7 @@ fn every_flipped_bit_and_every_cut_is_found() {
 }
 
 #[test]
-fn a_manifest_that_says_otherwise_is_not_believed() {
+fn a_wrong_or_reformatted_manifest_is_refused() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path().join("b");
     let manifest = backup(&dir);
@@ -272,7 +272,7 @@ fn a_manifest_that_says_otherwise_is_not_believed() {
 }
 
 #[test]
-fn times_are_told_in_utc_with_milliseconds() {
+fn times_are_formatted_in_utc_with_milliseconds() {
     for (text, ms) in [("1970-01-01T00:00:00.000Z", 0), ("2026-01-01T00:00:00.001Z", 1_767_225_600_001)] {
         assert_eq!((time_text(Time(ms)).as_str(), parse_time(text)), (text, Some(Time(ms))));
     }
@@ -282,7 +282,7 @@ fn times_are_told_in_utc_with_milliseconds() {
 }
 
 #[test]
-fn a_key_ring_is_read_as_it_was_written_and_no_damaged_one_is() {
+fn a_key_ring_round_trips_and_a_damaged_one_is_refused() {
     let entry = |tenant: &str, state, root| RingEntry {
         tenant: Some(Tenant::parse(tenant).unwrap()),
         state,
@@ -309,9 +309,9 @@ fn golden(name: &str) -> std::path::PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden/backup-v1").join(name)
 }
 
-/// What was made is made so for good, and is read for good. `SEMEL_GOLDEN=write` writes it anew: a reviewed decision.
+/// Format 1 must always be written and read the same. `SEMEL_GOLDEN=write` regenerates the files, which needs a review.
 #[test]
-fn format_1_stays_as_it_is() {
+fn format_1_matches_its_golden_files() {
     assert_eq!(FORMAT, 1);
     let temporary = tempfile::tempdir().unwrap();
     let (written, bytes) = written(temporary.path(), true);
@@ -377,7 +377,7 @@ fn fed(bytes: &[u8], dir: &Path) -> bool {
     check_rows(OsDisk.open(&dir.join("f"), Mode::Read).unwrap(), &mut |_| {}).is_ok()
 }
 
-/// The rows of a backup: refused, or those that were written.
+/// Fuzzes a backup's snapshot file. It is either refused or identical to the one that was written.
 #[test]
 fn fuzz_backup_rows() {
     let temporary = tempfile::tempdir().unwrap();
@@ -387,13 +387,13 @@ fn fuzz_backup_rows() {
         |_| {},
         |bytes| {
             let is_taken = fed(bytes, temporary.path());
-            assert!(!is_taken || bytes == good, "another file is taken for a backup");
+            assert!(!is_taken || bytes == good, "a modified file was accepted");
             is_taken
         },
     );
 }
 
-/// What tells of a backup's parts. It has one spelling: what is read is written the same.
+/// Fuzzes the manifest. It has one canonical form, so anything that parses must serialize to the same bytes.
 #[test]
 fn fuzz_backup_manifest() {
     let temporary = tempfile::tempdir().unwrap();
@@ -412,7 +412,7 @@ fn fuzz_backup_manifest() {
     );
 }
 
-/// The key ring, with a checksum that fits.
+/// Fuzzes the key ring, with its checksum fixed up.
 #[test]
 fn fuzz_key_ring() {
     use sha2::{Digest, Sha256};
@@ -431,7 +431,7 @@ fn fuzz_key_ring() {
     };
     target.run(mend, |bytes| {
         let Ok(ring) = Ring::decode(bytes) else { return false };
-        assert_eq!(ring.encode(), bytes, "a ring has one spelling");
+        assert_eq!(ring.encode(), bytes, "a ring has one canonical encoding");
         ring.entries.iter().for_each(|entry| drop(entry.stored()));
         true
     });
@@ -440,7 +440,7 @@ fn fuzz_key_ring() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 256, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Whatever stands in the one file: an error, never a panic, and no allocation that it lies about.
+    /// Any corruption gives an error, and never a panic or an allocation of a bogus length.
     #[test]
     fn damaged_rows_never_panic(flips in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6), cut in any::<prop::sample::Index>(), is_cut in any::<bool>()) {
         thread_local!(static WHOLE: Vec<u8> = written(tempfile::tempdir().unwrap().path(), true).1);

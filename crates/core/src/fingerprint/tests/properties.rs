@@ -1,4 +1,4 @@
-//! One value, however it is written, has one fingerprint; another value has another.
+//! Property tests: a value has the same fingerprint however it is written, and different values have different ones.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::fingerprint::canonical::utf16_order;
 
-/// A JSON value by meaning: what two texts must share to be the same request.
+/// An abstract JSON value, independent of how it is written.
 #[derive(Debug, Clone, PartialEq)]
 enum Meaning {
     Null,
@@ -140,7 +140,8 @@ impl Speller {
 
     fn number(&mut self, decimal: &Decimal) {
         let length = i32::try_from(decimal.digits.len()).expect("few digits");
-        // The point goes behind this many digits; more than there are adds zeros, fewer than one puts zeros before them.
+        // Put the point after this many digits. Beyond the last digit that appends zeros, and below one it prepends
+        // them.
         let point = i32::try_from(self.roll(30)).expect("30 fits") - 10;
         let exponent = decimal.exponent + length - point;
         let zeros = |count: i32| "0".repeat(usize::try_from(count.max(0)).expect("not negative"));
@@ -149,7 +150,7 @@ impl Speller {
             Ok(point) if point > 0 => (digits[..point].to_owned(), digits[point..].to_owned()),
             _ => ("0".to_owned(), format!("{}{digits}", zeros(-point))),
         };
-        // 0 has no digit that counts, so its zeros must not stand at the front.
+        // Zero has no significant digit, so padding it would give invalid leading zeros.
         let whole = if decimal.digits == "0" { "0".to_owned() } else { whole };
         fraction.push_str(&"0".repeat(self.roll(3)));
         if decimal.negative {
@@ -217,7 +218,7 @@ fn change(meaning: &mut Meaning, choice: &mut usize) -> bool {
     true
 }
 
-/// 0 and −0 are one value, though not one meaning here.
+/// Whether both are zero. 0 and −0 have the same fingerprint, although they are different `Meaning`s.
 fn both_zero(a: &Meaning, b: &Meaning) -> bool {
     let zero = |meaning: &Meaning| matches!(meaning, Meaning::Number(decimal) if decimal.digits == "0");
     zero(a) && zero(b)
@@ -246,7 +247,7 @@ proptest! {
         prop_assert_ne!(Fingerprint::json_text(&first).unwrap(), Fingerprint::json_text(&second).unwrap());
         let found = differences(&json(&first), &json(&second), &Ignore::default()).unwrap();
         prop_assert!(!found.places.is_empty());
-        // Ignoring exactly these places makes the two alike again, unless it is the whole that differs.
+        // Ignoring exactly these places makes the two equal, unless they differ at the root.
         let listable = found.places.len() <= limits::FINGERPRINT_IGNORE_MAX;
         if listable && found.places.iter().all(|place| !place.pointer.is_empty()) {
             let ignore = Ignore::new(found.places.iter().map(|place| &place.pointer)).unwrap();
@@ -279,7 +280,7 @@ proptest! {
     }
 
     #[test]
-    fn pointers_find_what_they_were_made_for(names in prop::collection::vec(any::<String>(), 1..6)) {
+    fn an_escaped_pointer_matches_any_member_names(names in prop::collection::vec(any::<String>(), 1..6)) {
         let mut pointer = String::new();
         let mut value = Json::Null;
         for name in names.iter().rev() {
@@ -295,7 +296,7 @@ proptest! {
     }
 }
 
-/// Orders differ only where both planes meet, which random strings seldom do.
+/// UTF-8 and UTF-16 order differ only between U+E000–U+FFFF and higher planes, which random strings seldom compare.
 #[test]
 fn names_beyond_the_basic_plane_sort_before_private_use() {
     let characters =
@@ -314,7 +315,8 @@ fn names_beyond_the_basic_plane_sort_before_private_use() {
     }
 }
 
-/// A request of any bytes: it has a fingerprint or none, its canonical form is JSON, and writing it anew changes nothing.
+/// Fuzzes a request. If it has a fingerprint, its canonical form is valid JSON, and reserializing keeps the
+/// fingerprint.
 #[test]
 fn fuzz_fingerprint() {
     let good = [r#"{"amount":1.50,"to":["a","\u00e9"],"n":1e21}"#, "[0.1,-0,123456789012345678901234567890]", "null"];
@@ -327,8 +329,8 @@ fn fuzz_fingerprint() {
             let pointer = String::from_utf8_lossy(bytes).into_owned();
             let _ = Ignore::new([pointer.as_str()]);
             let Ok(found) = Fingerprint::json_text(bytes) else { return false };
-            let value = Json::parse(bytes).expect("what has a fingerprint is JSON");
-            let written = canonical(&value).expect("and has a canonical form");
+            let value = Json::parse(bytes).expect("a text with a fingerprint is JSON");
+            let written = canonical(&value).expect("a text with a fingerprint has a canonical form");
             assert!(Json::parse(written.as_bytes()).is_ok(), "{written}");
             assert_eq!(Fingerprint::json_text(value.to_text()), Ok(found));
             true

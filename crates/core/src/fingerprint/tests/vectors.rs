@@ -1,4 +1,4 @@
-//! The published vectors of scheme 1: every one, canonical text and digest.
+//! Checks the canonical text and the digest of every published vector of scheme 1.
 
 use super::*;
 
@@ -71,7 +71,7 @@ fn http_vectors() {
         let form = match text(&vector, "form") {
             "j" => Form::Json,
             "r" => Form::Raw,
-            other => panic!("a form of no vector so far: {other}"),
+            other => panic!("unsupported form in a vector: {other}"),
         };
         let digest = unhex(text(&vector, "body_digest")).try_into().expect("a digest has 32 bytes");
         assert_eq!(Fingerprint::http(&request, &Body::new(form, digest)).hex(), text(&vector, "digest"));

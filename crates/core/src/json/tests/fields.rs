@@ -5,7 +5,7 @@ fn fields(text: &str) -> Fields {
 }
 
 fn message<T: std::fmt::Debug>(result: Result<T, FieldError>) -> String {
-    result.expect_err("the field is to be refused").to_string()
+    result.expect_err("the field should be refused").to_string()
 }
 
 #[test]

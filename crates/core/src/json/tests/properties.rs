@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// SplitMix64: random choices from a seed that a failing case names.
+/// SplitMix64: random choices from a seed, which a failing case prints.
 struct Dice(u64);
 
 impl Dice {
@@ -92,7 +92,7 @@ fn mutate(text: &mut Vec<u8>, dice: &mut Dice) {
 
 proptest! {
     #[test]
-    fn what_is_written_reads_back(value in value()) {
+    fn values_round_trip_through_text(value in value()) {
         let text = value.to_text();
         prop_assert_eq!(Json::parse(text.as_bytes()), Ok(value));
     }
@@ -104,8 +104,8 @@ proptest! {
     }
 }
 
-/// Another parser, where its rules and these are the same: serde_json takes a member twice, and when it skips a value
-/// also lone surrogates; it allows twice the depth.
+/// Differential test against serde_json, except where the rules differ: it accepts duplicate members, lone surrogates
+/// in skipped values, and twice the depth.
 fn agrees_with_serde_json(bytes: &[u8]) -> Result<(), TestCaseError> {
     let text = std::str::from_utf8(bytes);
     let accepted = text.is_ok_and(|text| serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok());
@@ -128,7 +128,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn mutated_texts_are_judged_like_serde_json_judges_them(value in value(), seed: u64) {
+    fn mutated_texts_are_accepted_or_refused_as_by_serde_json(value in value(), seed: u64) {
         let mut text = value.to_text().into_bytes();
         mutate(&mut text, &mut Dice(seed));
         agrees_with_serde_json(&text)?;
@@ -136,7 +136,7 @@ proptest! {
 }
 
 #[test]
-fn random_pieces_are_judged_like_serde_json_judges_them() {
+fn random_token_sequences_are_accepted_or_refused_as_by_serde_json() {
     let mut dice = Dice(1);
     let mut accepted = 0;
     for _ in 0..100_000 {
@@ -149,7 +149,7 @@ fn random_pieces_are_judged_like_serde_json_judges_them() {
 }
 
 #[test]
-fn no_bytes_panic() {
+fn arbitrary_bytes_never_panic() {
     let mut dice = Dice(2);
     for _ in 0..100_000 {
         let length = dice.roll(40);
@@ -169,7 +169,7 @@ fn no_bytes_panic() {
     }
 }
 
-/// JSON of all kinds: judged as another parser judges it, and written back as it was.
+/// Fuzzes the parser against serde_json, and checks that accepted values round-trip.
 #[test]
 fn fuzz_json() {
     let good = [r#"{"a":[1,-2.5e3,"x\u00e9\n",null,true],"b":{"c":{}}}"#, "[[[[]]]]", "\"\"", "0"];

@@ -1,4 +1,4 @@
-//! Sealed backups and their key rings: what fits, what is refused by name, and what is closed.
+//! Merging encrypted backups with key rings: which rings match, which are refused, and which tenants are closed.
 
 use semel_records::{
     data::{Blob, OuterKey, RingState, SealedInit, SealedTenantOpened, Token},
@@ -21,7 +21,7 @@ fn tenant(name: &str) -> Tenant {
     Tenant::parse(name).unwrap()
 }
 
-/// A sealed state with these tenants.
+/// An encrypted state with these tenants.
 fn sealed(tenants: &[&str]) -> MemoryState {
     let init = Init {
         lineage_id: LINEAGE,
@@ -59,7 +59,7 @@ fn ring(state: &MemoryState) -> Ring {
     Ring::decode(&Ring::of(LINEAGE, state.globals().position, state.key_table()).encode()).unwrap()
 }
 
-/// What is restored of a backup of this state.
+/// The state that results from backing up `state` and restoring it.
 fn restored(state: &MemoryState, joining: &RingMerge) -> MemoryState {
     let rows: Vec<(Bytes, Bytes)> = state
         .dump()
@@ -75,7 +75,7 @@ fn restored(state: &MemoryState, joining: &RingMerge) -> MemoryState {
 }
 
 #[test]
-fn a_backup_holds_no_ring_and_with_its_ring_it_is_the_state() {
+fn a_backup_and_its_ring_restore_the_same_state() {
     let state = sealed(&["acme", "b"]);
     assert!(keys(&state).table.ring.is_empty() && keys(&state).tenants.len() == 2);
     let joining = RingMerge::of(&keys(&state), LINEAGE, Some(&ring(&state)), &[], false, NOW).unwrap();
@@ -83,7 +83,7 @@ fn a_backup_holds_no_ring_and_with_its_ring_it_is_the_state() {
 }
 
 #[test]
-fn what_does_not_fit_is_refused_by_name() {
+fn a_missing_or_mismatched_ring_is_refused_with_its_reason() {
     let state = sealed(&["acme", "b"]);
     let of = |ring: Option<&Ring>, close| RingMerge::of(&keys(&state), LINEAGE, ring, &[], close, NOW).unwrap_err();
     assert_eq!(of(None, false), KeyringError::Needed);
@@ -104,13 +104,13 @@ fn what_does_not_fit_is_refused_by_name() {
     let mut rotated = ring(&state);
     rotated.entries[0].wrapped_root.as_mut().unwrap()[3] = 2;
     assert_eq!(of(Some(&rotated), true), KeyringError::Unknown(2));
-    // A backup that is not sealed needs none.
+    // A backup without encryption needs no ring.
     let plain = MemoryState::default();
     assert!(restored(&plain, &RingMerge::of(&keys(&plain), LINEAGE, None, &[], false, NOW).unwrap()) == plain);
 }
 
 #[test]
-fn what_the_ring_cannot_open_is_closed_before_anything_is_served() {
+fn tenants_without_a_root_key_are_closed_in_the_restored_state() {
     let mut state = sealed(&["acme", "b", "c"]);
     for (id, name) in [(1, "acme"), (2, "c")] {
         state.put_token(Token {
@@ -138,7 +138,7 @@ fn what_the_ring_cannot_open_is_closed_before_anything_is_served() {
         at_ms: 6,
         wrapped_root: root,
     };
-    // Of after the backup: one that was opened, and one that was opened and shredded.
+    // Two tenants from after the backup: one is open, and the other has been shredded since.
     old.entries.push(of("later", RingState::Open, Some(vec![0; 76])));
     old.entries.push(of("never", RingState::Shredded, None));
     old.entries.last_mut().unwrap().at_ms = 7;
@@ -155,7 +155,7 @@ fn what_the_ring_cannot_open_is_closed_before_anything_is_served() {
     }
     assert!(restored.token(&[1; 10]).is_none() && restored.token(&[2; 10]).is_some());
     assert!(!restored.key_table().ring.contains_key(&Some(tenant("later"))));
-    // Neither a closed name nor one that was shredded after the backup is opened again.
+    // A tenant that was closed, or shredded after the backup, can't be opened again.
     for (name, is_open) in [("acme", false), ("b", false), ("never", false), ("later", true)] {
         let opened = TenantOpened { tenant: tenant(name), index_key: wrapped(1, 4) };
         let command = SealedTenantOpened { opened, root: wrapped(1, 5), data_key: wrapped(1, 6) };
@@ -165,7 +165,8 @@ fn what_the_ring_cannot_open_is_closed_before_anything_is_served() {
     }
 }
 
-/// A ring of after another key has taken over: the restoring node has that key, and the backup need not know it.
+/// A ring from after a key rotation works if the restoring node has the new key, even though the backup doesn't know
+/// it.
 #[test]
 fn a_later_ring_may_be_wrapped_by_a_later_key() {
     let state = sealed(&["acme", "b"]);
@@ -178,15 +179,15 @@ fn a_later_ring_may_be_wrapped_by_a_later_key() {
     assert_eq!(of(&[OuterKey { id: 3, check: [3; 8] }]).unwrap_err(), KeyringError::Unknown(2));
     let restored = restored(&state, &of(&[two]).unwrap());
     let sealing = restored.key_table().sealing.clone().unwrap();
-    assert_eq!((sealing.current, &sealing.keys[..]), (2, &[two][..]), "the older one is wanted no more");
-    // Half way, the cluster's own root key was first.
+    assert_eq!((sealing.current, &sealing.keys[..]), (2, &[two][..]), "the older key is not required");
+    // In the middle of a rotation, the cluster's own root key has been rewrapped and a tenant's hasn't.
     later.entries[1].wrapped_root.as_mut().unwrap()[3] = 1;
     let joining = RingMerge::of(&keys(&state), LINEAGE, Some(&later), &[two], false, NOW).unwrap();
     let sealing = joining.table.sealing.clone().unwrap();
     assert_eq!((sealing.current, sealing.keys.iter().map(|key| key.id).collect::<Vec<_>>()), (2, vec![1, 2]));
 }
 
-/// What was closed by a restore is emptied by the cluster that comes of it.
+/// The restored cluster deletes the rows of a tenant that the restore has closed.
 #[test]
 fn a_tenant_that_a_restore_closes_is_emptied() {
     let state = sealed(&["acme", "b"]);
@@ -200,7 +201,7 @@ fn a_tenant_that_a_restore_closes_is_emptied() {
     apply(&mut restored, &Entry { time: NOW, commands: vec![] });
     assert_eq!(closing(&restored).emptied, Some(restored.globals().position));
     check(restored.dump()).unwrap();
-    // A backup of it says so itself: nothing is said twice.
+    // A backup of the restored cluster already has the closing row, so a second restore adds none.
     let again = RingMerge::of(&keys(&restored), LINEAGE, Some(&ring(&restored)), &[], false, NOW).unwrap();
     assert_eq!(super::ring_merge::restored(&restored, &again).dump(), restored.dump());
 }
