@@ -62,7 +62,7 @@ pub const SERVICE_BYTES_MAX: usize = 128;
 pub const SERVICES_MAX: usize = 16;
 /// Most former identities of one claim.
 pub const FORMER_IDENTITIES_MAX: usize = 32;
-/// Largest kept request, bytes.
+/// Largest request payload that is stored with a record so that it can be sent again, bytes.
 pub const KEPT_REQUEST_BYTES_MAX: usize = 64 << 10;
 /// Largest decoded outcome body that any policy can allow, bytes. In base64, it must fit a request.
 pub const OUTCOME_BYTES_MAX: u32 = 3 << 20;
@@ -396,7 +396,7 @@ pub const SWEPT_PER_ENTRY_MAX: u32 = 1024;
 pub const LEASE_MS_MIN: u32 = 100;
 /// Shortest `retry_after_ms` of an answer.
 pub const RETRY_AFTER_MS_MIN: u32 = 1000;
-/// `retry_after_ms` of an indeterminate record without a time to check again.
+/// `retry_after_ms` of an indeterminate record that has no scheduled check.
 pub const RETRY_AFTER_MS_INDETERMINATE: u32 = 60_000;
 /// Longest `retry_after_ms` of an indeterminate record.
 pub const RETRY_AFTER_MS_MAX: u32 = 3_600_000;

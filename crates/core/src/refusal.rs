@@ -173,7 +173,7 @@ obstacles! {
     Waits "waits";
     /// R45: a step of an earlier attempt was not reached.
     Diverged "diverged";
-    /// R47: the step has failed, and the handler has gone on without it.
+    /// R47: the step has failed, and the handler has continued without it.
     Passed "passed";
     /// R50: an operator has stopped the call.
     Stopped "stopped";
@@ -194,7 +194,7 @@ obstacles! {
     LogCut "log_cut";
     /// Under `raft.wait_for_all_members`, the node waits for every voter.
     WaitsForVoters "waits_for_voters";
-    /// A voter keeps the cluster below the feature level from which it serves.
+    /// A voter keeps the cluster below the feature level that it needs before it serves requests.
     WaitsForLevel "waits_for_level";
     /// The node has not yet applied what the leader has committed.
     BehindLeader "behind_leader";

@@ -121,7 +121,7 @@ pub enum Kind {
     /// A backslash starts an invalid escape.
     #[error("an invalid escape in a string")]
     InvalidEscape,
-    /// An escaped half of a surrogate pair.
+    /// An escaped surrogate without the other half of its pair.
     #[error("an escaped surrogate without its other half, which is no character")]
     LoneSurrogate,
     /// Two members of an object have the same name.

@@ -91,7 +91,7 @@ impl Fields {
         }
     }
 
-    /// Any value at all, `None` where the field is absent; unlike elsewhere, `null` is a value here.
+    /// A value of any type, or `None` if the field is absent. Unlike in the other methods, `null` counts as a value.
     pub fn opt_value(&mut self, name: &'static str) -> Option<Json> {
         // Fast path for absent optional fields: once every member is taken, none can match or need a hint.
         if self.taken.count_ones() as usize == self.members.len() {

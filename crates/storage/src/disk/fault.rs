@@ -81,8 +81,8 @@ impl FaultDisk {
         self.shared.state.lock().plan(Some(call), None, nth, failure);
     }
 
-    /// The `nth` call of any kind from now on (0 is the next) fails in this way, once: counting `nth` up until
-    /// [`FaultDisk::fired`] stays 0 visits every call site.
+    /// Fails the `nth` call of any kind from now on (0 is the next), once. To visit every call site, increase `nth`
+    /// until [`FaultDisk::fired`] stays 0.
     pub fn fail_any(&self, nth: u64, failure: Failure) {
         self.shared.state.lock().plan(None, None, nth, failure);
     }
@@ -362,7 +362,7 @@ impl File for FaultFile {
         self.deny_if_read_only(Call::Write)?;
         let (mut state, failure) = self.disk.enter(Call::Write, &self.path, Some(self.life))?;
         let failure = failure.or_else(|| state.full(self.inode, offset + buf.len() as u64));
-        // A write that fails has done a part of its work: half, which is as good as any.
+        // A failed write may have written any part of its data. Half is as good a choice as any.
         let done = if failure.is_some() { buf.len() / 2 } else { buf.len() };
         if !state.is_full(self.inode, offset + done as u64) {
             state.write(self.inode, offset, Content::of(&buf[..done]));

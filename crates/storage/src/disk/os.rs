@@ -96,7 +96,7 @@ impl Disk for OsDisk {
 
     fn remove_dir_all(&self, dir: &Path) -> Result<(), DiskError> {
         if !dir.is_symlink() {
-            // The call below reports whatever is left.
+            // Delete the files one by one, so that large ones are paced. The call below reports any that remain.
             let _ = walk(dir, &mut |path, _| drop(paced_deletion::remove(&path)));
         }
         fs::remove_dir_all(dir).map_err(|e| DiskError::new(Call::RemoveDir, dir, e))

@@ -22,7 +22,7 @@ impl Pace {
     /// read.
     ///
     /// # Errors
-    /// [`File::write_at`]'s and [`File::sync_data`]'s.
+    /// Those of [`File::write_at`] and [`File::sync_data`].
     pub fn write_at(&mut self, file: &dyn File, bytes: &[u8], mut offset: u64) -> Result<(), DiskError> {
         for piece in bytes.chunks(limits::DISK_PIECE_BYTES) {
             file.write_at(piece, offset)?;

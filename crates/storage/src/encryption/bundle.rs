@@ -10,7 +10,7 @@ use super::{Cipher, Field, Subject};
 /// The field number and schema in a bundle's associated data.
 pub(super) const TAG: (u8, u16) = (1, 2);
 
-/// The plaintext up to the fingerprints, which take the rest. The tenant is in the associated data.
+/// The start of a bundle's plaintext. The fingerprints take the rest, and the tenant is in the associated data.
 #[derive(Encode, BorrowDecode)]
 struct Header<'a> {
     principal: &'a [u8],

@@ -123,7 +123,8 @@ impl Keychain {
         if let Some((noted, spare)) = &written {
             let is_known = |key: &OuterKey| noted.keys.contains(key) || spare.contains(key);
             match noted.check(&keys) {
-                // The cluster may have rotated to the known key since the file was written. Only the log can tell.
+                // The cluster may have rotated to a key that this node has since `seal.json` was written. Only the log
+                // can tell.
                 Err(RequiredKeysError::Missing { .. }) if fingerprints(&keys).iter().any(is_known) => {
                     lacked_key_at_start = true
                 }

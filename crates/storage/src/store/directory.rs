@@ -262,7 +262,7 @@ impl Drop for Place {
             }),
         };
         if let Err(error) = done {
-            // The next start deletes it.
+            // This is harmless: the next start deletes the directory.
             tracing::warn!(path = %self.path.display(), %error, "could not delete an old store");
         }
     }

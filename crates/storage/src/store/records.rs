@@ -114,7 +114,7 @@ pub trait OpenEngine: Send + Sync + 'static {
     /// If it can't be created.
     fn fresh(&self) -> Result<Arc<dyn Engine>, EngineError>;
 
-    /// From now on the engine last made by [`OpenEngine::fresh`] is the one in use.
+    /// Makes the engine that [`OpenEngine::fresh`] last created the current one.
     ///
     /// # Errors
     /// If the switch can't be made durable.
@@ -142,7 +142,7 @@ pub trait Listener: Send + Sync {
 /// Receives every entry with its answers, so that it can apply the entry elsewhere and compare. It is called with the
 /// state locked, so it must return quickly.
 pub trait Observer: Send + Sync {
-    /// The entry, the answers to its commands, and the position that it led to.
+    /// Called with the entry, the answers to its commands, and the position after it.
     fn applied(&self, entry: &Entry, answers: &[Applied], position: Position);
 }
 

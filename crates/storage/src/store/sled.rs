@@ -198,7 +198,7 @@ impl Engine for SledEngine {
         if !self.files.stopped.load(Ordering::Acquire)
             && let Err(error) = self.files.tree.flush()
         {
-            tracing::warn!(%error, "sled did not return its contents");
+            tracing::warn!(%error, "could not flush the sled store at shutdown");
         }
     }
 

@@ -194,7 +194,7 @@ impl Wal {
         let mut writer = Writer::new(shared.clone(), identity, segment, end, replay.repeated, !ends_in_seal && !sealed);
         writer.measure(options.measured.clone());
         if sealed {
-            // The process ended between the footer and the next header.
+            // The previous process died after writing the footer and before starting the next segment.
             let spare = shared.pool.take_now(0)?;
             writer.begin(spare)?;
         }
@@ -380,7 +380,8 @@ impl Wal {
         }
     }
 
-    /// Ends the log without writing what was queued, and without waiting. Whatever fails later, calls get [`WalError::Closed`].
+    /// Stops the log at once, without writing the queued calls. They and all later ones fail with [`WalError::Closed`],
+    /// even if a disk error follows.
     pub fn abandon(&self) {
         self.owner.shared.fail(WalError::Closed);
     }

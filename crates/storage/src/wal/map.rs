@@ -250,7 +250,7 @@ impl Map {
         self.extents.len()
     }
 
-    /// The index with which the newest segment begins.
+    /// The first index of the newest segment.
     pub(super) fn newest_first(&self) -> u64 {
         self.extents.back().map_or(0, |extent| extent.segment.header.first_index)
     }

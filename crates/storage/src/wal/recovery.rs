@@ -89,8 +89,8 @@ impl Candidate {
         Damage { file: self.path.clone(), offset: 0, what }
     }
 
-    /// Whether a frame proves that the header and the carried-over frames were synced. Without that proof the segment
-    /// may lack the vote, so the previous segment counts as the newest.
+    /// Whether a frame proves that the header and the carried-over frames were synced. Until then nothing in the
+    /// segment was acknowledged, and it may lack the vote, so the previous segment counts as the newest.
     fn was_begun(&mut self, identity: &Identity) -> Result<bool, DiskError> {
         let mut reader = SegmentReader::new(&*self.file, self.bytes);
         let behind = reader.scan_tail(HEADER_BYTES as u64, identity.salt(self.sequence))?;

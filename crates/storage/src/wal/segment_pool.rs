@@ -160,7 +160,7 @@ impl SegmentPool {
         !self.erases.load(Ordering::Acquire) && segment.header.sequence >= self.recycles_from.load(Ordering::Acquire)
     }
 
-    /// Takes the oldest retired segment if the test holds for it and the number of retired segments.
+    /// Takes the oldest retired segment if `test` accepts it. `test` also gets the number of retired segments.
     fn pop_retired_if(&self, test: impl FnOnce(&Segment, usize) -> bool) -> Option<Arc<Segment>> {
         let mut retired = self.retired.lock();
         if test(retired.front()?, retired.len()) { retired.pop_front() } else { None }

@@ -112,7 +112,7 @@ fn the_first_unknown_field_is_named() {
     let mut record = body.object("record").unwrap();
     record.opt_string("key").unwrap();
     assert_eq!(message(record.finish()), "record.keys: unknown field; did you mean key?");
-    // An unknown null is unknown too: a misspelt field must not pass because it is empty.
+    // An unknown field is refused even if it is null, so that a misspelt name is always noticed.
     assert_eq!(read(r#"{"colour":null}"#), "colour: unknown field; remove it");
 }
 

@@ -29,7 +29,7 @@ enum Change {
 
 #[derive(Debug, Clone)]
 struct Pending {
-    /// Orders the changes of all files.
+    /// A sequence number that orders the changes of all files.
     at: u64,
     change: Change,
     /// A sync that should have covered it failed; no later sync will.

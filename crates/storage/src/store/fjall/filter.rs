@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_128;
 /// This gives a false positive rate below 1 in 1,000.
 const BITS_PER_KEY: usize = 18;
 const PARTITION_KEYS_MAX: usize = 1 << 18;
-/// A run has between half this many samples and this many.
+/// The most samples of a run. It has at least half as many.
 const SAMPLES_MAX: usize = 128;
 
 /// A key sets one bit in each word of one block.
@@ -59,7 +59,7 @@ pub(super) struct Filter {
     /// The first key of each partition but the first.
     bounds: Vec<Vec<u8>>,
     partitions: Vec<Vec<Block>>,
-    /// Entries at equal distances in bytes, so each stands for an equal share of the run's size.
+    /// Keys sampled at equal distances in bytes, so each represents an equal share of the run's size.
     pub samples: Vec<Sample>,
 }
 
@@ -78,7 +78,7 @@ pub(super) struct FilterBuilder {
     filter: Filter,
     hashes: Vec<Hash>,
     bytes: u64,
-    /// Samples are 2 to this power bytes apart.
+    /// The base-2 logarithm of the distance between samples, in bytes.
     spacing: u32,
 }
 

@@ -73,7 +73,7 @@ pub(super) fn encode(runs: &[RunInfo]) -> Vec<u8> {
 pub(super) fn decode(bytes: &[u8]) -> Option<Vec<RunInfo>> {
     let bounded = ENCODING.with_limit::<DECODED_BYTES_MAX>();
     let (runs, _): (Vec<_>, _) = bincode::decode_from_slice(bytes.strip_prefix(MAGIC)?, bounded).ok()?;
-    // This checks the CRC and the length.
+    // Encoding it again and comparing checks both the CRC and the length.
     (encode(&runs) == bytes).then_some(runs)
 }
 

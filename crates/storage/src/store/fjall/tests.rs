@@ -270,7 +270,7 @@ fn a_compaction_that_fails_stops_the_writer() {
     assert!(engine.compact().unwrap().blocking_recv().is_err());
 }
 
-/// A changed hash or encoding would make stored keys absent.
+/// If the filter's hash or an encoding changed, keys in existing stores would no longer be found.
 #[test]
 fn layout_2_is_read_as_it_was_released() {
     let (golden, dir) =

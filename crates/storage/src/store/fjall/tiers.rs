@@ -62,7 +62,7 @@ pub(super) fn plan(
 ) -> Option<Plan> {
     let idle_from = runs.iter().rposition(|run| run.is_busy).map_or(0, |busy| busy + 1);
     let full = Plan { runs: idle_from..runs.len(), tier: BASE };
-    // A requested compaction needs every run. Only batches are merged while it waits.
+    // A requested full compaction needs every run to be idle. While it waits, only tier 0 is merged.
     if is_full_requested && (idle_from == 0 || lane != Lane::Small) {
         return (idle_from == 0 && lane == Lane::Large).then_some(full);
     }

@@ -32,7 +32,7 @@ impl Lists {
     pub(crate) fn read<'a>(engine: &dyn Engine, tenants: impl Iterator<Item = &'a Tenant>) -> Result<Self, StoreError> {
         let mut lists = Self::default();
         for (tenant, &list) in tenants.flat_map(|tenant| LISTS.iter().map(move |list| (tenant, list))) {
-            // An empty list has no counters (R8). Asking for them is far cheaper than a scan.
+            // An empty list has no counters (R8), and looking those up is far cheaper than a scan.
             if engine.get(&StoreKey::Counters(tenant.clone(), Some(list)).encode())?.is_none() {
                 continue;
             }

@@ -21,7 +21,7 @@ pub(super) const TOTALS_BYTES: usize = 3 * 8 + 4;
 /// What is wrong with a part of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Damage {
-    /// The file ends within it.
+    /// The file ends in the middle of this part.
     #[error("the file is truncated")]
     Short,
     /// These are not the first bytes of a snapshot file.

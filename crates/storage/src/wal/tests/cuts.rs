@@ -64,7 +64,7 @@ impl Unsealed {
 
     fn loses_silently(&self, disk: &FaultDisk) -> bool {
         match Rig::open(disk, SMALL) {
-            // A log that loses every frame counts as missing.
+            // A log that has lost every frame is reported as missing, which is not a silent loss.
             Err(WalError::Damaged(_) | WalError::NotCreated(_)) => false,
             opened => {
                 let found = Recovered { torn: None, ..opened.unwrap().recovered().clone() };
@@ -99,7 +99,7 @@ proptest! {
         for start in (log.batch.start / SECTOR * SECTOR..log.batch.end).step_by(SECTOR) {
             let first_lost = log.frames.iter().rposition(|at| *at <= start).unwrap();
             let keeps_a_head = log.frames[first_lost..].iter().any(|at| at + HEAD_BYTES <= start || *at >= start + SECTOR);
-            // Noise is itself a trace in a file that was zero-filled, as the first one is.
+            // Random bytes are themselves evidence of damage in a zero-filled file, such as the first segment.
             for (content, is_trace) in [(&[0; SECTOR][..], false), (&noise[..], log.path == path_of(1))] {
                 let disk = log.disk.copy();
                 disk.overwrite(&log.path, start as u64, content);
