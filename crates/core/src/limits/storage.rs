@@ -62,7 +62,7 @@ pub const WAL_BATCH_BYTES_MAX: usize = 4 << 20;
 /// A batch below this size also takes the calls that arrive while it is being encoded, bytes.
 pub const WAL_GATHERED_BYTES_MAX: usize = 256 << 10;
 /// How many times the writer spins for the next call before it sleeps. That takes about 20 µs on an idle processor.
-pub const WAL_LOOKS_BEFORE_SLEEP: u32 = 50;
+pub const WAL_SPINS_BEFORE_SLEEP: u32 = 50;
 /// The writer spins only if the previous call arrived within this time. A call that must cross a network never does.
 pub const WAL_CALL_SOON: std::time::Duration = std::time::Duration::from_micros(100);
 /// Idle time after which the writer appends a seal frame. With its sync, the last batch is proven durable in about 10
@@ -143,13 +143,13 @@ pub const OVERLAY_BYTES_MAX: usize = 48 << 20;
 /// Size of the chunks in which the overlay stores encoded heads, bytes.
 pub const OVERLAY_CHUNK_BYTES: usize = 64 << 10;
 /// Most tombstones that a scan skips before it releases the state's lock. That takes a few milliseconds.
-pub const STRETCH_REMOVED_MAX: usize = 2048;
+pub const SCAN_TOMBSTONES_MAX: usize = 2048;
 /// Entries of the deadline index that are read from the engine at a time.
 pub const DEADLINES_READ_AHEAD: usize = 256;
 /// Slots in the cache of record heads.
-pub const OVERLAY_LOOKED_MAX: usize = 4096;
+pub const HEAD_CACHE_SLOTS: usize = 4096;
 /// Largest head that is cached, not counting a separately stored body, bytes.
-pub const OVERLAY_LOOKED_BYTES_MAX: u64 = 2 << 10;
+pub const HEAD_CACHE_HEAD_BYTES_MAX: u64 = 2 << 10;
 /// A request with more steps than this is cached whatever its size, because each step reads it.
 pub const OVERLAY_WIDE_STEPS: usize = 8;
 /// Most such requests that are cached.

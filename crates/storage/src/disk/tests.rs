@@ -89,7 +89,11 @@ fn a_crash_keeps_what_was_synced_and_no_more_than_was_written() {
     let mut shapes = std::collections::BTreeSet::new();
     for seed in 0..200 {
         let torn = disk.crashed(Crash::Tear(seed)).contents("/d/f").unwrap();
-        assert_eq!(torn, disk.crashed(Crash::Tear(seed)).contents("/d/f").unwrap(), "the same seed gives the same result");
+        assert_eq!(
+            torn,
+            disk.crashed(Crash::Tear(seed)).contents("/d/f").unwrap(),
+            "the same seed gives the same result"
+        );
         assert_eq!(&torn[..1000], &[1; 1000][..]);
         assert!(torn.iter().enumerate().all(|(i, b)| *b == 2 || *b == 0 && i >= 2000 || *b == 1 && i < 2000));
         shapes.insert(torn);

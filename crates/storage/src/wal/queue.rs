@@ -10,8 +10,8 @@ use parking_lot::{Condvar, Mutex, RwLock};
 use semel_core::{
     id::NodeId,
     limits::{
-        WAL_LOOKS_BEFORE_SLEEP, WAL_PAYLOAD_BYTES_MAX, WAL_PEER_MARKS_MAX, WAL_QUEUE_BYTES_MAX, WAL_QUEUE_CALLS_MAX,
-        WAL_REPEATED_BYTES_MAX, WAL_ROOM_AGAIN, WAL_ROOM_KEPT, WAL_SEAL_AFTER,
+        WAL_PAYLOAD_BYTES_MAX, WAL_PEER_MARKS_MAX, WAL_QUEUE_BYTES_MAX, WAL_QUEUE_CALLS_MAX, WAL_REPEATED_BYTES_MAX,
+        WAL_ROOM_AGAIN, WAL_ROOM_KEPT, WAL_SEAL_AFTER, WAL_SPINS_BEFORE_SLEEP,
     },
 };
 use tokio::sync::Notify;
@@ -171,7 +171,7 @@ impl Shared {
     /// Spins briefly, and returns whether a call has arrived. That is cheaper than sleeping and being woken, which
     /// takes a good part of a sync's time. Each iteration yields the CPU to other threads.
     pub(super) fn spin_for_work(&self) -> bool {
-        for _ in 0..WAL_LOOKS_BEFORE_SLEEP {
+        for _ in 0..WAL_SPINS_BEFORE_SLEEP {
             if self.has_requests.load(Ordering::Acquire) {
                 return true;
             }

@@ -31,7 +31,7 @@ async fn suspended(running: &Running, key: String) -> ResolveRequest {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_stands_behind_many_that_were_resolved_is_listed_and_watched() {
     let (running, caller) = (Running::start().await, Caller::open());
-    let numbers: Vec<_> = (0..limits::STRETCH_REMOVED_MAX + 50).collect();
+    let numbers: Vec<_> = (0..limits::SCAN_TOMBSTONES_MAX + 50).collect();
     let mut settled = Vec::new();
     for some in numbers.chunks(200) {
         settled.extend(join_all(some.iter().map(|number| suspended(&running, format!("k-{number}")))).await);

@@ -27,7 +27,7 @@ pub(super) struct HeadCache {
 
 /// A record's slot. Its keyed hash is uniformly distributed, so any of its bits will do.
 fn place(record: &RecordRef) -> usize {
-    u128::from_le_bytes(record.record.0) as usize % limits::OVERLAY_LOOKED_MAX
+    u128::from_le_bytes(record.record.0) as usize % limits::HEAD_CACHE_SLOTS
 }
 
 impl HeadCache {
@@ -50,8 +50,8 @@ impl HeadCache {
             return self.wide.push_front((record.clone(), head.clone()));
         }
         let own_bytes = |head: &Head| size::of_head(head) - head.separate_body().map_or(0, u64::from);
-        if found.as_deref().map_or(0, own_bytes) <= limits::OVERLAY_LOOKED_BYTES_MAX {
-            self.places.resize(limits::OVERLAY_LOOKED_MAX, None);
+        if found.as_deref().map_or(0, own_bytes) <= limits::HEAD_CACHE_HEAD_BYTES_MAX {
+            self.places.resize(limits::HEAD_CACHE_SLOTS, None);
             self.places[place(record)] = Some((record.clone(), found.clone()));
         }
     }

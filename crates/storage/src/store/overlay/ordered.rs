@@ -54,7 +54,7 @@ impl<Place: Ord + Clone, Value> ScanChunk<Place, Value> {
                 Some(value) => found.push((place.clone(), value)),
                 None => removed += 1,
             }
-            if found.len() >= max || removed >= limits::STRETCH_REMOVED_MAX {
+            if found.len() >= max || removed >= limits::SCAN_TOMBSTONES_MAX {
                 return Self { found, reached: Some(place) };
             }
         }

@@ -132,7 +132,10 @@ fn killed_writers_leave_whole_batches(kind: EngineKind, rounds: u64) {
         let expected: Vec<_> = model.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
         assert!(everything(&*engine) == expected, "round {round}: the rows are those of the batches up to {found}");
     }
-    assert!(kept * 2 > rounds, "{kept} of {rounds} rounds found a state, {damaged} damage: too few rounds tested anything");
+    assert!(
+        kept * 2 > rounds,
+        "{kept} of {rounds} rounds found a state, {damaged} damage: too few rounds tested anything"
+    );
 }
 
 /// How many times a writer is killed: `SEMEL_CRASH_ROUNDS`, or 8 by default.

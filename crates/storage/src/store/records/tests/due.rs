@@ -88,7 +88,7 @@ fn many_small_sweeps_read_each_entry_once_and_little_that_is_not_due() {
 
 #[test]
 fn a_sweep_continues_past_chunks_that_hold_only_tombstones() {
-    let (dir, most) = (tempfile::tempdir().unwrap(), limits::STRETCH_REMOVED_MAX as u64);
+    let (dir, most) = (tempfile::tempdir().unwrap(), limits::SCAN_TOMBSTONES_MAX as u64);
     let mut index = Index::over(directory::open(EngineKind::Fjall, &dir.path().join("engine")).unwrap());
     index.put(0..3 * most + 9, Some(1));
     index.store.flush().unwrap();

@@ -27,7 +27,7 @@ fn first(store: &Records, tenant: &Tenant, after: Option<&RecordRef>, max: usize
 
 #[test]
 fn one_read_gets_past_all_removed_entries_also_after_a_restart() {
-    let (dir, count) = (tempfile::tempdir().unwrap(), 2 * limits::STRETCH_REMOVED_MAX);
+    let (dir, count) = (tempfile::tempdir().unwrap(), 2 * limits::SCAN_TOMBSTONES_MAX);
     let store = with_one_claim(directory::open(EngineKind::Fjall, &dir.path().join("engine")).unwrap());
     let is_found = |store: &Records| first(store, &record(1).tenant, None, 1) == [entry(1, count)];
     (0..=count).for_each(|n| put(&store, &entry(1, n), true));

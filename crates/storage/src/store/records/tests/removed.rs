@@ -15,7 +15,7 @@ pub(super) fn with_one_claim(engine: Arc<dyn Engine>) -> Records {
 
 #[test]
 fn a_scan_chunk_can_end_among_tombstones_and_the_next_resumes_there() {
-    let (dir, most) = (tempfile::tempdir().unwrap(), limits::STRETCH_REMOVED_MAX);
+    let (dir, most) = (tempfile::tempdir().unwrap(), limits::SCAN_TOMBSTONES_MAX);
     let store = with_one_claim(directory::open(EngineKind::Fjall, &dir.path().join("engine")).unwrap());
     // Enough live data that the deletions below don't trigger a compaction.
     store.read().engine.write(vec![(vec![u8::MAX].into(), Some(vec![0; 12 << 20].into()))].into()).unwrap();
@@ -38,7 +38,10 @@ fn a_scan_chunk_can_end_among_tombstones_and_the_next_resumes_there() {
         store.flush().unwrap();
     }
     let emptied = |max| store.inner.write().overlay.records_of(&tenant, max).into_iter().map(|(record, _)| record);
-    assert!(emptied(2).eq(kept[..2].iter().copied().map(nth)), "the result is the same as on a replica without the tombstones");
+    assert!(
+        emptied(2).eq(kept[..2].iter().copied().map(nth)),
+        "the result is the same as on a replica without the tombstones"
+    );
     assert!(emptied(2).eq([nth(kept[2])]));
 }
 
