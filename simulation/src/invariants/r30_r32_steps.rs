@@ -21,12 +21,12 @@ pub fn check(evidence: &Evidence, names: &Names) -> Checked {
             Err(Broken::of(what, names.name(record), format!("{detail} at position {}", applied.index.0)))
         };
         if let Some(new) = granted(applied)
-            && let Command::Claim(data::Request { options, .. }) = command.command()
+            && let Command::Claim(data::Request { options, kind, .. }) = command.command()
         {
-            if options.has_steps {
+            if kind.has_steps() {
                 let request = requests.entry(record.clone()).or_insert_with(Request::default);
                 request.fence = new.fence().0;
-            } else if let Some(of) = options.step_of
+            } else if let Some(of) = kind.step_of()
                 && let Some(request) = requests.get_mut(&of.request.within(&record.tenant))
             {
                 if request.fence != of.fence.0 {

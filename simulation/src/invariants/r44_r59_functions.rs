@@ -59,7 +59,7 @@ fn timelines(evidence: &Evidence, names: &Names) -> Vec<Vec<(u64, Event)>> {
         let event = match (command.command(), step, granted(applied), changed(applied)) {
             (_, Some(step), Some(_), _) => Event::Started(step),
             (Command::Claim(claim), None, Some(new), _) => {
-                Event::Attempt { by_worker: claim.options.runner == Some(Runner::Worker), is_first: !new.begun_before }
+                Event::Attempt { by_worker: claim.kind.runner() == Some(Runner::Worker), is_first: !new.begun_before }
             }
             (Command::Owner(owner, _), None, _, Some(left)) if left.state == StateWord::Absent => {
                 Event::Freed(owner.fence.0)

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use semel_core::id::{Fence, Uuid};
-use semel_records::data::{Answer, ClaimAnswer, Command, EachClaim, OwnerAction, RecordRef, Steering, UnknownItems};
+use semel_records::data::{Answer, ClaimAnswer, Command, Kind, OwnerAction, RecordRef, Steering, UnknownItems};
 
 use super::{Broken, Checked, Evidence, Names, granted};
 
@@ -95,12 +95,12 @@ fn by_call(evidence: &Evidence) -> BTreeMap<RecordRef, Vec<Event>> {
         let deed = match command.command() {
             Command::Claim(request) => {
                 let (options, tenant) = (&request.options, &record.tenant);
-                if let (Some(EachClaim::Step), Some(of)) = (options.each, options.step_of) {
+                if let Some(of) = request.kind.step_of().filter(|_| matches!(request.kind, Kind::Each(_))) {
                     call_of_step.insert(record.clone(), of.request.within(tenant));
                     call_of.insert(of.request.within(tenant), of.request.within(tenant));
                 }
-                let Some((of, _)) = options.each.and_then(EachClaim::step) else { continue };
-                call_of.extend(call_of_step.get(&of.within(tenant)).map(|call| (record.clone(), call.clone())));
+                let Kind::Item(item) = request.kind else { continue };
+                call_of.extend(call_of_step.get(&item.step.within(tenant)).map(|call| (record.clone(), call.clone())));
                 if matches!(answer, Answer::Claim(ClaimAnswer::New { repeated: true, .. } | ClaimAnswer::Completed(_)))
                 {
                     continue;
@@ -108,7 +108,7 @@ fn by_call(evidence: &Evidence) -> BTreeMap<RecordRef, Vec<Event>> {
                 Deed::Claimed(Claimed {
                     is_granted: granted(applied).is_some(),
                     is_fresh: granted(applied).is_some_and(|grant| !grant.begun_before),
-                    limit: options.each.and_then(EachClaim::limit),
+                    limit: item.limit,
                     resend_for_s: options.resend_for_s,
                 })
             }

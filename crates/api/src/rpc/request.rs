@@ -12,7 +12,7 @@ use semel_core::{
 };
 use semel_proto::v1;
 use semel_records::data::CallEnding;
-use semel_records::data::{LapseRule, ResolverOptions, StateWord};
+use semel_records::data::{LapseRule, ResolverOptions, Runner, StateWord};
 
 use crate::{
     admission::work::in_steps,
@@ -184,8 +184,31 @@ fn formerly(own: &RecordName, given: Vec<v1::FormerIdentity>) -> Checked<Vec<For
     all.map_err(|refusal| Refusal::invalid(format!("formerly: {}", refusal.detail)))
 }
 
-/// Whether a claim has steps, and the request that it is a step of.
-fn steps(own: &RecordName, m: &mut v1::ClaimRequest) -> Checked<(bool, Option<Box<RequestOfStep>>)> {
+/// Tells a claim's kind by the fields that are set, and refuses those that belong to another kind.
+fn kind(own: &RecordName, m: &mut v1::ClaimRequest, each: Option<items::Each>) -> Checked<ClaimKind> {
+    let (step, link) = step_of(own, m)?.unzip();
+    let runner = functions::runner(m)?;
+    let settles_after_ms = later::settles_after_ms(m, step.is_some())?;
+    let call = functions::call(m)?;
+    Ok(match (step, each) {
+        (Some(_), Some(items::Each::Item(_))) => {
+            return Err(Refusal::invalid("item_of cannot be combined with step_of; remove step_of"));
+        }
+        (Some(step), Some(items::Each::Step(cursor))) => ClaimKind::Each(step, cursor),
+        (Some(step), None) if let Some(link) = link.flatten() => ClaimKind::Link(step, Box::new(link)),
+        (Some(step), None) => ClaimKind::Step(step, settles_after_ms),
+        (None, Some(items::Each::Item(item))) => ClaimKind::Item(item),
+        (None, _) => match runner {
+            Some(Runner::Caller) => ClaimKind::Start(call),
+            Some(Runner::Worker) => ClaimKind::Resume(call),
+            None if m.steps() => ClaimKind::Unqueued,
+            None => ClaimKind::Key,
+        },
+    })
+}
+
+/// The request that a claim is a step of, and the call that it is a link to.
+fn step_of(own: &RecordName, m: &mut v1::ClaimRequest) -> Checked<Option<(Box<RequestOfStep>, Option<LinkRequest>)>> {
     let has_method = m.on_failure() != v1::OnFailure::Unspecified;
     if m.steps() && (has_method || m.on_lapse() != v1::OnLapse::Unspecified || m.staged() || m.step_of.is_some()) {
         return Err(Refusal::invalid(
@@ -203,7 +226,7 @@ fn steps(own: &RecordName, m: &mut v1::ClaimRequest) -> Checked<(bool, Option<Bo
             "reached needs step_of; send it with the next step's claim or with the call's report",
         ));
     }
-    let Some(of) = m.step_of.take().map(|of| *of) else { return Ok((m.steps(), None)) };
+    let Some(of) = m.step_of.take().map(|of| *of) else { return Ok(None) };
     if !has_method || m.staged() || !m.formerly.is_empty() {
         return Err(Refusal::invalid("step_of needs on_failure, and cannot be combined with staged or formerly"));
     }
@@ -215,20 +238,8 @@ fn steps(own: &RecordName, m: &mut v1::ClaimRequest) -> Checked<(bool, Option<Bo
     let reached = functions::reached(std::mem::take(&mut m.reached))?;
     let link = of.link.map(|link| functions::link(link, own, m.on_failure(), is_optional)).transpose()?;
     let replaced_labels = later::replaced_labels(of.replaced_labels)?;
-    Ok((
-        false,
-        Some(Box::new(RequestOfStep {
-            record,
-            fence,
-            is_optional,
-            labels,
-            replaced_labels,
-            after,
-            reads,
-            reached,
-            link,
-        })),
-    ))
+    let step = RequestOfStep { record, fence, is_optional, labels, replaced_labels, after, reads, reached };
+    Ok(Some((Box::new(step), link)))
 }
 
 /// Refuses a claim that relies on the rules of a later release.
@@ -255,9 +266,7 @@ impl TryFrom<v1::ClaimRequest> for ClaimRequest {
         }
         let each = items::each(&mut m)?;
         let needs_level = needs_level.max(each.as_ref().map_or(0, |each| each.feature().level()));
-        let (has_steps, step_of) = steps(&record, &mut m)?;
-        let runner = functions::runner(&mut m)?;
-        let call = functions::call(&mut m, step_of.is_some())?;
+        let kind = kind(&record, &mut m, each)?;
         Ok(ClaimRequest {
             attempt_id: uuid("attempt_id", m.attempt_id)?,
             lease_ms: positive(m.lease_ms),
@@ -278,11 +287,7 @@ impl TryFrom<v1::ClaimRequest> for ClaimRequest {
                 within: uuid("within", m.within)?,
                 accepts_other_record: m.never_retake.unwrap_or(false),
                 created_at: time("created_at", m.created_at)?,
-                has_steps,
-                step_of,
-                each,
-                runner,
-                call,
+                kind,
                 needs_level,
                 has_hashed_id: m.hashed_principal == Some(true),
             },

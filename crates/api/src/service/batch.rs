@@ -106,7 +106,7 @@ impl<'a, L: Log> Batch<'a, L> {
         let command = item?;
         let runs_alone = match &command {
             Command::Get(_) => true,
-            Command::Claim(claim) => claim.has_piggyback() || claim.recovery.call.starts,
+            Command::Claim(claim) => claim.has_piggyback() || claim.recovery.kind.is_detached(),
             Command::Owner(owner) => owner.claim.is_some() || owner.has_piggyback(),
         };
         if runs_alone {
@@ -119,7 +119,7 @@ impl<'a, L: Log> Batch<'a, L> {
                 let record = read::get(&self.claims.replica, self.caller, get, &mut self.passed).await?;
                 Ok(Step::Answer(ItemAnswer::Get(Box::new(record))))
             }
-            Command::Claim(request) if request.recovery.call.starts => {
+            Command::Claim(request) if request.recovery.kind.is_detached() => {
                 let answer = Box::pin(detached::start(self.claims, self.caller, &request)).await;
                 self.passed = Passed::default();
                 Ok(Step::Answer(ItemAnswer::Claim(answer?)))

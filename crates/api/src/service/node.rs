@@ -252,7 +252,7 @@ impl<L: Log> Calls for Service<L> {
         if request.after().is_some() || !request.reads().is_empty() {
             Box::pin(self.throttle.carried(caller, &request)).await;
         }
-        if request.recovery.call.starts {
+        if request.recovery.kind.is_detached() {
             return Box::pin(detached::start(&self.claims, caller, &request)).await;
         }
         self.claims.claim(caller, &request).await

@@ -12,7 +12,7 @@ use semel_core::{
 };
 use semel_records::data::{
     CallEnding, ClaimOptions, Delay, LINKS_MAX, LapseRule, OnFailure, PolicyPatch, RecoveryPatch, ResolverOptions,
-    Runner, STEPS_MAX, StateWord, Supports,
+    STEPS_MAX, StateWord, Supports,
 };
 
 use crate::auth::{Method, Permissions, TokenText, caller::Operations};
@@ -293,15 +293,15 @@ pub struct ClaimRequest {
 impl ClaimRequest {
     /// The completion that travels with this claim.
     pub(super) fn after(&self) -> Option<&OwnerRequest> {
-        self.recovery.step_of.as_ref()?.after.as_deref()
+        self.recovery.kind.step()?.after.as_deref()
     }
 
     pub(super) fn reads(&self) -> &[StepRead] {
-        self.recovery.step_of.as_ref().map_or(&[], |of| &of.reads)
+        self.recovery.kind.step().map_or(&[], |of| &of.reads)
     }
 
     pub(super) fn has_piggyback(&self) -> bool {
-        self.recovery.step_of.as_ref().is_some_and(|of| {
+        self.recovery.kind.step().is_some_and(|of| {
             of.after.is_some() || !of.reads.is_empty() || !of.labels.is_empty() || !of.reached.is_empty()
         })
     }
@@ -315,8 +315,9 @@ impl ClaimRequest {
 
     /// Keeps the trace that a caller's claim of a durable function came with.
     pub(crate) fn set_traceparent(&mut self, text: Option<&str>) {
-        let is_caller = self.recovery.runner == Some(Runner::Caller);
-        self.recovery.call.traceparent = text.filter(|text| is_caller && is_traceparent(text)).map(str::to_owned);
+        if let ClaimKind::Start(call) = &mut self.recovery.kind {
+            call.traceparent = text.filter(|text| is_traceparent(text)).map(str::to_owned);
+        }
     }
 }
 
@@ -339,16 +340,8 @@ pub struct ClaimRecovery {
     pub accepts_other_record: bool,
     /// When its sender created the request.
     pub created_at: Option<Time>,
-    /// Whether its effects are steps.
-    pub has_steps: bool,
-    /// The request that it is a step of.
-    pub step_of: Option<Box<RequestOfStep>>,
-    /// Set for a step with items, and for an item.
-    pub each: Option<Box<EachRequest>>,
-    /// For a durable function: who runs the attempt.
-    pub runner: Option<Runner>,
-    /// For a durable function: its context, and what its attempt supports.
-    pub call: CallRequest,
+    /// What it is for.
+    pub kind: ClaimKind,
     /// The feature level whose rules the caller relies on, or 0.
     pub needs_level: u32,
     /// Whether the caller says that the principal is the hash of its user's id.
@@ -358,15 +351,13 @@ pub struct ClaimRecovery {
 impl ClaimRecovery {
     /// The options that need neither hashing nor encryption.
     pub(super) fn options(&self) -> ClaimOptions {
-        let Self { on_failure, resend_for_s, has_steps, runner, .. } = *self;
-        let on_failure = if has_steps { Some(OnFailure::Retry) } else { on_failure };
+        let Self { on_failure, resend_for_s, .. } = *self;
+        let on_failure = if self.kind.has_steps() { Some(OnFailure::Retry) } else { on_failure };
         ClaimOptions {
             on_failure,
             resend_for_s,
             // Only the log knows the policy and the record that the claim will meet, so every claim rules a retake out.
             never_retake: !planted!(HoldRetaken),
-            has_steps,
-            runner,
             service: self.service.clone(),
             ..Default::default()
         }
@@ -374,12 +365,12 @@ impl ClaimRecovery {
 
     /// Whether it is the claim of a step's item.
     pub(super) fn is_item(&self) -> bool {
-        matches!(self.each.as_deref(), Some(EachRequest::Item(..)))
+        matches!(self.kind, ClaimKind::Item(_))
     }
 
     /// Whether it is a worker's claim.
     pub(super) fn resumes(&self) -> bool {
-        self.runner == Some(Runner::Worker)
+        matches!(self.kind, ClaimKind::Resume(_))
     }
 
     /// Whether the caller expects that an answer may name another record.
@@ -400,21 +391,53 @@ pub struct Former {
     pub(crate) window_s: Option<u32>,
 }
 
-/// What a claim says about items.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum EachRequest {
-    /// It is for a step that has them. It may ask for the finished ones that follow this place in the index.
-    Step(Option<semel_core::id::KeyedHash>),
-    /// It is for an item of this step, from its attempt with this fence. It has a limit unless it is staged.
-    Item(RecordName, Fence, Option<u32>),
+/// What a claim is for, before its names are hashed. It becomes a [`Kind`](semel_records::data::Kind).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum ClaimKind {
+    /// A plain key.
+    #[default]
+    Key,
+    /// A call of a durable function, from its caller.
+    Start(CallRequest),
+    /// An open call, from a worker.
+    Resume(CallRequest),
+    /// A request with steps that is not a call.
+    Unqueued,
+    /// A step, with the `settles_after_ms` of its check.
+    Step(Box<RequestOfStep>, Option<u32>),
+    /// A step that stands for a call inside its call.
+    Link(Box<RequestOfStep>, Box<LinkRequest>),
+    /// A step that has items. It may ask for the finished ones that follow this place in the index.
+    Each(Box<RequestOfStep>, Option<semel_core::id::KeyedHash>),
+    /// An item of such a step.
+    Item(Box<ItemRequest>),
 }
 
-impl EachRequest {
-    /// The rules that the claim needs.
-    pub(crate) fn feature(&self) -> semel_records::data::Feature {
-        use semel_records::data::Feature;
-        if matches!(self, Self::Item(.., Some(_))) { Feature::ItemsAsSteps } else { Feature::Items }
+impl ClaimKind {
+    pub(super) fn call(&self) -> Option<&CallRequest> {
+        if let Self::Start(call) | Self::Resume(call) = self { Some(call) } else { None }
     }
+
+    pub(super) fn has_steps(&self) -> bool {
+        matches!(self, Self::Start(_) | Self::Resume(_) | Self::Unqueued)
+    }
+
+    /// Whether it starts a call without running it.
+    pub(super) fn is_detached(&self) -> bool {
+        matches!(self, Self::Start(call) if call.starts)
+    }
+
+    pub(super) fn step(&self) -> Option<&RequestOfStep> {
+        if let Self::Step(of, _) | Self::Link(of, _) | Self::Each(of, _) = self { Some(of) } else { None }
+    }
+}
+
+/// The step that a claim is an item of. The fields are described in `records.proto`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ItemRequest {
+    pub(crate) step: RecordName,
+    pub(crate) fence: Fence,
+    pub(crate) limit: Option<u32>,
 }
 
 /// The request that a claim is a step of. The fields are described in `records.proto`.
@@ -428,7 +451,6 @@ pub struct RequestOfStep {
     pub(crate) after: Option<Box<OwnerRequest>>,
     pub(crate) reads: Vec<StepRead>,
     pub(crate) reached: Vec<RecordName>,
-    pub(crate) link: Option<LinkRequest>,
 }
 
 /// The most reads that travel with one call.
@@ -454,9 +476,9 @@ pub(crate) enum ReadEnd {
 
 /// The fields are described in `records.proto`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LinkRequest {
-    pub call: Option<RecordName>,
-    pub inside: Option<RecordName>,
+pub struct LinkRequest {
+    pub(crate) call: Option<RecordName>,
+    pub(crate) inside: Option<RecordName>,
 }
 
 /// Whether this is the operation of links.
@@ -487,7 +509,6 @@ pub struct CallRequest {
     pub(crate) traceparent: Option<String>,
     pub(crate) promises: bool,
     pub(crate) starts: bool,
-    pub(crate) settles_after_ms: Option<u32>,
 }
 
 /// Whether a text has the form of a W3C `traceparent`.

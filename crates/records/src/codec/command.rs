@@ -6,10 +6,11 @@ use semel_core::id::{Position, Time, Uuid};
 
 use super::{
     entry::{self, CallerCommand},
+    flat::FlatOptions,
     slot::{self, Extension},
 };
 use crate::data::{
-    Cancellation, Claim, ClaimOptions, Command, Deed, Investigate, Leads, LostReport, Noted, OutcomeDetails,
+    Cancellation, Claim, ClaimOptions, Command, Deed, Investigate, Kind, Leads, LostReport, Noted, OutcomeDetails,
     OwnerCommand, OwnerOption, PolicySet, Reconciler, RecordRef, RecoveryPatch, Request, Resolve, ResolverOptions,
     Restored, Sealed, Steering, Verdict,
 };
@@ -93,8 +94,9 @@ fn unless_default<T: Default + PartialEq>(value: T) -> Option<T> {
 
 fn pack_claim(request: Request<'_>, report: Option<Box<LostReport>>, by: Option<Box<Cancellation>>) -> entry::Command {
     let mut claim = request.claim.into_owned();
-    if report.is_some() || by.is_some() || request.options != ClaimOptions::default() {
-        claim.labels = Some(Extension::Claim(request.options.into(), report, by).attach(claim.labels.as_ref()));
+    if report.is_some() || by.is_some() || request.options != ClaimOptions::default() || request.kind != Kind::Key {
+        let options = Box::new(FlatOptions::new(request.options, request.kind));
+        claim.labels = Some(Extension::Claim(options, report, by).attach(claim.labels.as_ref()));
     }
     entry::Command::Claim(claim.into())
 }
@@ -103,9 +105,11 @@ fn pack_claim(request: Request<'_>, report: Option<Box<LostReport>>, by: Option<
 fn unpack_claim(claim: &Claim) -> Command<'_> {
     let logged_bytes = claim.labels.as_ref().map_or(0, Sealed::len);
     let Some((Extension::Claim(options, report, by), labels)) = claim.labels.as_ref().and_then(slot::split) else {
-        return Command::Claim(Request { claim: Cow::Borrowed(claim), options: ClaimOptions::default(), logged_bytes });
+        let (options, kind) = Default::default();
+        return Command::Claim(Request { claim: Cow::Borrowed(claim), options, kind, logged_bytes });
     };
-    let request = Request { claim: Cow::Owned(Claim { labels, ..claim.clone() }), options: *options, logged_bytes };
+    let (options, kind) = options.parse();
+    let request = Request { claim: Cow::Owned(Claim { labels, ..claim.clone() }), options, kind, logged_bytes };
     match (report, by) {
         (Some(report), _) => Command::LateReport(request, report),
         (None, Some(by)) => Command::Cancel(request, by),

@@ -9,6 +9,7 @@ mod command;
 mod compact;
 pub mod describe;
 mod entry;
+pub(crate) mod flat;
 mod head;
 mod key_table;
 pub mod keys;

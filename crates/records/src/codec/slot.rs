@@ -17,11 +17,14 @@ use bincode::{
 };
 use semel_core::id::Time;
 
-use super::value;
+use super::{
+    flat::{CallOptions, EachClaim, FlatOptions},
+    value,
+};
 use crate::data::{
-    Blob, CallEnding, CallOptions, Cancellation, ClaimOptions, Delay, EachClaim, Freed, Function, Holder, Identities,
-    Identity, Leads, LostReport, Name, NameOwner, OutcomeDetails, Path, Progress, RecoveryPatch, ResolverOptions,
-    Sealed, SearchTerm, SharedTerms, Steering, Terms, unknown_tag,
+    Blob, CallEnding, Cancellation, Delay, Freed, Function, Holder, Identities, Identity, Leads, LostReport, Name,
+    NameOwner, OutcomeDetails, Path, Progress, RecoveryPatch, ResolverOptions, Sealed, SearchTerm, SharedTerms,
+    Steering, Terms, unknown_tag,
 };
 
 /// Data keys are numbered from 1 and never reach this id.
@@ -84,7 +87,7 @@ const TERMS_WITH_UNKNOWN_ITEMS: u8 = 72;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Extension<'a> {
     /// In a claim's labels.
-    Claim(Box<ClaimOptions>, Option<Box<LostReport>>, Option<Box<Cancellation>>),
+    Claim(Box<FlatOptions>, Option<Box<LostReport>>, Option<Box<Cancellation>>),
     /// In a grant's labels.
     Terms(SharedTerms),
     /// In the identity of a trace, with whether the list is partial.
@@ -295,12 +298,12 @@ impl Extension<'static> {
 }
 
 fn encode_claim<E: Encoder>(
-    options: &ClaimOptions,
+    options: &FlatOptions,
     report: Option<&LostReport>,
     by: Option<&Cancellation>,
     to: &mut E,
 ) -> Result<(), EncodeError> {
-    let ClaimOptions {
+    let FlatOptions {
         on_failure,
         resend_for_s,
         service,
@@ -392,7 +395,7 @@ fn decode_claim<D: Decoder>(
         _ => Default::default(),
     };
     let report = report.map(|(fence, outcome)| Box::new(LostReport { fence, outcome, is_refusal, request: lost }));
-    let options = ClaimOptions {
+    let options = FlatOptions {
         on_failure,
         resend_for_s,
         service,

@@ -7,13 +7,10 @@ use semel_core::id::{Fence, Time, Uuid};
 
 use super::{
     fields::{Fingerprints, LapseRule, RecordRef, Sealed},
-    function::Runner,
-    items::EachClaim,
-    names::{Identities, Name},
+    kind::Kind,
+    names::Identities,
     outcome::{ProposedOutcome, SearchTerm},
-    progress::CallOptions,
     recovery::OnFailure,
-    steps::StepOf,
 };
 
 /// Claim: own the record, or learn what became of it.
@@ -47,7 +44,7 @@ pub struct Claim {
     pub actor: Sealed,
 }
 
-/// What a claim adds from feature level 5 on.
+/// What a claim of any kind may add.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClaimOptions {
     /// The method. None: the policy's, unless the claim sets `on_lapse`.
@@ -64,26 +61,8 @@ pub struct ClaimOptions {
     pub identities: Identities,
     /// When the request was created. Only a quarantine reads it.
     pub created_at: Option<Time>,
-    /// The request's effects are steps. Its method is then `retry`.
-    pub has_steps: bool,
-    /// The request that this record is a step of.
-    pub step_of: Option<StepOf>,
     /// What is to find the record.
     pub search: Vec<SearchTerm>,
-    /// R82: what is to wake a call.
-    pub wakes: Vec<SearchTerm>,
-    /// Set for a call of a durable function.
-    pub runner: Option<Runner>,
-    /// For a step: another step, which must have the result of its attempt with this fence.
-    pub after: Option<(Name, Fence)>,
-    /// R46: the result of a `retry` step that has already run, encrypted with its request's fence.
-    pub result: Option<Box<ProposedOutcome>>,
-    /// R93: such a step has no result, and wants to run again after this time.
-    pub later_ms: Option<u32>,
-    /// What feature level 8 adds.
-    pub call: CallOptions,
-    /// R75: set for a step with items, and for an item.
-    pub each: Option<EachClaim>,
 }
 
 /// A request, with all its names and settings.
@@ -93,20 +72,22 @@ pub struct Request<'a> {
     pub claim: Cow<'a, Claim>,
     /// What it may add.
     pub options: ClaimOptions,
+    /// What it is for.
+    pub kind: Kind,
     /// The size of its labels and options in the log, which `bytes_max` counts. 0 until it has been logged.
     pub(crate) logged_bytes: usize,
 }
 
 impl Request<'_> {
     /// A request that has yet to be proposed.
-    pub fn new(claim: Claim, options: ClaimOptions) -> Self {
-        Self { claim: Cow::Owned(claim), options, logged_bytes: 0 }
+    pub fn new(claim: Claim, options: ClaimOptions, kind: Kind) -> Self {
+        Self { claim: Cow::Owned(claim), options, kind, logged_bytes: 0 }
     }
 }
 
 impl From<Claim> for Request<'_> {
     fn from(claim: Claim) -> Self {
-        Self::new(claim, ClaimOptions::default())
+        Self::new(claim, ClaimOptions::default(), Kind::Key)
     }
 }
 

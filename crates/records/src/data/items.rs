@@ -6,7 +6,7 @@ use bincode::{
     enc::Encoder,
     error::{DecodeError, EncodeError},
 };
-use semel_core::id::{Fence, Position, Time};
+use semel_core::id::{Position, Time};
 
 use super::{encoding::unknown_tag, names::Name};
 
@@ -24,32 +24,6 @@ const PAUSE_MS_MAX: u64 = 3_600_000;
 const RELEASED_PAUSE_MS_MAX: u64 = 30_000;
 /// How often the sweep looks whether a finished item's step is gone, s.
 const RECHECK_S: u32 = 24 * 3600;
-
-/// What a claim is for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum EachClaim {
-    /// A step that has items.
-    Step,
-    /// A staged item of this step, from its attempt with this fence. The SDKs of release 0.7.0 claim these.
-    StagedItem(Name, Fence),
-    /// An item that runs at once, from an attempt that runs up to this many side by side.
-    Item(Name, Fence, u32),
-}
-
-impl EachClaim {
-    /// For an item: its step, and the fence of that step's attempt.
-    pub fn step(self) -> Option<(Name, Fence)> {
-        match self {
-            Self::Step => None,
-            Self::StagedItem(step, fence) | Self::Item(step, fence, _) => Some((step, fence)),
-        }
-    }
-
-    /// For an item that runs at once: how many may run side by side.
-    pub fn limit(self) -> Option<u32> {
-        if let Self::Item(.., limit) = self { Some(limit) } else { None }
-    }
-}
 
 /// R79: what becomes of the items of a call that a restore may have lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]

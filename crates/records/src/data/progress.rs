@@ -48,23 +48,6 @@ pub struct Link {
     pub inside: Option<Name>,
 }
 
-/// What the claim of a call or of its step adds from feature level 8 on.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct CallOptions {
-    /// What the attempt can do.
-    pub supports: Supports,
-    /// What a new call keeps.
-    pub origin: Option<Box<Origin>>,
-    /// R53: the caller is about to be told that the call goes on.
-    pub promises: bool,
-    /// Set for a link.
-    pub link: Option<Box<Link>>,
-    /// R60: set for a step with a check.
-    pub settles_after_ms: Option<u32>,
-    /// R64: the result that comes with the claim is a refusal.
-    pub is_refusal: bool,
-}
-
 tagged_words! {
     /// What an attempt asks for when it ends without a result.
     CallEnding {

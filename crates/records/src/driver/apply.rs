@@ -13,7 +13,7 @@ use semel_core::{
 
 use crate::{
     codec::Entry,
-    data::{Answer, Applied, Command, Moment, OwnerOption},
+    data::{Answer, Applied, Command, Kind, Moment, OwnerOption},
     rules::{
         State,
         admin::{clocks, closing, cluster, policy, rekey, reseal, sealing, stops, tenant, token},
@@ -69,10 +69,12 @@ fn run(
         token::judge(state, id, now)?;
     }
     match command {
-        Command::Claim(read) if let Some(result) = &read.options.result => {
-            reads::apply(state, read, result, moment).map(Answer::Claim)
+        Command::Claim(read) if let Kind::ReadResult(step, result, is_refusal) = &read.kind => {
+            reads::apply(state, read, &step.of, result, *is_refusal, moment).map(Answer::Claim)
         }
-        Command::Claim(read) if let Some(ms) = read.options.later_ms => reads::wait(state, read, ms, moment),
+        Command::Claim(read) if let Kind::ReadWait(step, ms) = read.kind => {
+            reads::wait(state, read, &step.of, ms, moment)
+        }
         Command::Claim(request) => {
             claim::apply(state, request, moment).inspect(|_| links::follow_name(state, request, now)).map(Answer::Claim)
         }

@@ -3,19 +3,22 @@
 use semel_core::refusal::Code;
 
 use super::{Done, Grant, Model, Record, Said, State, Word, claim::OVER_QUOTA, names::names, record::Unsettled};
-use crate::data::{Claim, ClaimOptions, Identity, NameOwner, ProposedOutcome, ReasonTag, RecordRef};
+use crate::{
+    codec::flat::FlatOptions,
+    data::{Claim, Identity, NameOwner, ProposedOutcome, ReasonTag, RecordRef},
+};
 
-fn owner_of(options: &ClaimOptions, name: &RecordRef) -> NameOwner {
+fn owner_of(options: &FlatOptions, name: &RecordRef) -> NameOwner {
     let listed = options.identities.all.iter().find(|one| one.name.within(&name.tenant) == *name);
     listed.map_or(NameOwner::Named, |one| one.owner)
 }
 
-fn stored_owner(options: &ClaimOptions, name: &RecordRef) -> NameOwner {
+fn stored_owner(options: &FlatOptions, name: &RecordRef) -> NameOwner {
     if owner_of(options, name) == NameOwner::Hashed { NameOwner::Hashed } else { NameOwner::Named }
 }
 
 impl Model {
-    pub(super) fn cancel(&mut self, claim: &Claim, options: &ClaimOptions, actual: &Said) -> Said {
+    pub(super) fn cancel(&mut self, claim: &Claim, options: &FlatOptions, actual: &Said) -> Said {
         let own = &claim.record;
         let mut all: Vec<_> = names(claim, options).iter().map(|one| one.name.within(&own.tenant)).collect();
         let is_id = |name: &RecordRef| owner_of(options, name) == NameOwner::Readable;
@@ -72,7 +75,7 @@ impl Model {
         if let Some((freed, record)) = freed.zip(self.records.get_mut(own)) {
             record.grant.earlier = freed.grant.earlier.into_iter().chain([freed.grant.fence]).collect();
         }
-        let mut listed = ClaimOptions::default();
+        let mut listed = FlatOptions::default();
         listed.identities.all =
             all.iter().map(|name| Identity { owner: stored_owner(options, name), ..Identity::current(name) }).collect();
         self.reserve(claim, &listed, &claim.fingerprints.keyed, until);
@@ -138,7 +141,7 @@ impl Model {
         })
     }
 
-    fn store_cancelled(&mut self, claim: &Claim, options: &ClaimOptions, evidence_ms: u64, is_lost: bool) -> u64 {
+    fn store_cancelled(&mut self, claim: &Claim, options: &FlatOptions, evidence_ms: u64, is_lost: bool) -> u64 {
         let (now, position, first) = (self.now, self.position, self.first_grant(claim, options, None));
         let lease_ms = self.lease_ms(&self.policy(&claim.record), None);
         let deadline = if is_lost { self.gap_end().unwrap_or(now) + u64::from(lease_ms) } else { now };

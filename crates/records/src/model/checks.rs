@@ -7,17 +7,20 @@ use super::{
     policy::Declared,
     record::{Method, Unsettled},
 };
-use crate::data::{Claim, ClaimOptions, Ending, OwnerAction, OwnerCommand, OwnerOption, ReasonTag, RecordRef, Turn};
+use crate::{
+    codec::flat::FlatOptions,
+    data::{Claim, Ending, OwnerAction, OwnerCommand, OwnerOption, ReasonTag, RecordRef, Turn},
+};
 
 impl Model {
     /// The `settles_after` of a claim, if its call can have checks.
-    pub(super) fn declared_lag_ms(&self, step: &RecordRef, options: &ClaimOptions) -> Option<u64> {
+    pub(super) fn declared_lag_ms(&self, step: &RecordRef, options: &FlatOptions) -> Option<u64> {
         let call = self.records.get(&options.step_of?.request.within(&step.tenant))?.grant.call()?;
         call.attempts.as_ref().and(options.call.settles_after_ms).map(u64::from)
     }
 
     /// What a claim is granted for after an attempt that has begun.
-    pub(super) fn turn(&self, claim: &Claim, options: &ClaimOptions, declared: Option<Declared>) -> Turn {
+    pub(super) fn turn(&self, claim: &Claim, options: &FlatOptions, declared: Option<Declared>) -> Turn {
         let (of, before) = (&claim.record, &self.records[&claim.record]);
         let has_check = self.declared_lag_ms(of, options).is_some();
         let Some(((new, lease_ms), old)) = declared.zip(before.grant.method).filter(|_| has_check) else {

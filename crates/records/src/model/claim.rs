@@ -11,9 +11,12 @@ use super::{
     restores::RETRIED_MS,
     steps::{Steps, is_open},
 };
-use crate::data::{
-    Claim, ClaimOptions, EARLIER_FENCES_MAX, Ending, ExpiredReason, Identity, LapseRule, LostReport, NameOwner,
-    OnFailure, ReasonTag, RecordRef, Runner, StateWord, Turn, UnknownItems,
+use crate::{
+    codec::flat::FlatOptions,
+    data::{
+        Claim, EARLIER_FENCES_MAX, Ending, ExpiredReason, Identity, LapseRule, LostReport, NameOwner, OnFailure,
+        ReasonTag, RecordRef, Runner, StateWord, Turn, UnknownItems,
+    },
 };
 
 const TOO_OLD: Said = Said::Expired { reason: ExpiredReason::TooOld, at: None, until: None };
@@ -23,7 +26,7 @@ impl Model {
     pub(super) fn claim(
         &mut self,
         claim: &Claim,
-        options: &ClaimOptions,
+        options: &FlatOptions,
         report: Option<&LostReport>,
         actual: &Said,
     ) -> Said {
@@ -104,7 +107,7 @@ impl Model {
         said
     }
 
-    fn answer(&mut self, claim: &Claim, options: &ClaimOptions, found: Found, actual: &Said) -> Result<Said, Said> {
+    fn answer(&mut self, claim: &Claim, options: &FlatOptions, found: Found, actual: &Said) -> Result<Said, Said> {
         let of = &claim.record;
         let declared = self.declared(claim, options, of.operation);
         let step_of = options.step_of.as_ref();
@@ -245,7 +248,7 @@ impl Model {
     fn start(
         &mut self,
         claim: &Claim,
-        options: &ClaimOptions,
+        options: &FlatOptions,
         declared: Option<Declared>,
         actual: &Said,
     ) -> Result<Said, Said> {
@@ -267,7 +270,7 @@ impl Model {
     }
 
     /// Whether the quarantine may hide an attempt at a key that was last cleared at this position.
-    pub(super) fn may_be_lost(&self, claim: &Claim, options: &ClaimOptions, cleared: u64) -> bool {
+    pub(super) fn may_be_lost(&self, claim: &Claim, options: &FlatOptions, cleared: u64) -> bool {
         let (ended, ended_at) = self.ended_gap().unzip();
         self.quarantine.or(ended).is_some_and(|quarantine| {
             let created = claim.first_sent_at.into_iter().chain(options.created_at).min();
@@ -290,7 +293,7 @@ impl Model {
     }
 
     /// R25: the outcome of an attempt that a restore has lost.
-    fn lost_report(&mut self, claim: &Claim, options: &ClaimOptions, found: Found, report: &LostReport) -> Said {
+    fn lost_report(&mut self, claim: &Claim, options: &FlatOptions, found: Found, report: &LostReport) -> Said {
         let (of, stale) = (&claim.record, Said::Refused(Code::StaleFence));
         let is_own_name = names(claim, options)[0].name.within(&of.tenant) == *of;
         let gives_way = self.read(of).is_some_and(|(word, Record { grant, .. })| {
@@ -341,7 +344,7 @@ impl Model {
     /// Records a lost request of which only a step is known.
     pub(super) fn infer(&mut self, claim: &Claim, service: Option<String>) {
         let options =
-            ClaimOptions { on_failure: Some(OnFailure::Retry), has_steps: true, service, ..Default::default() };
+            FlatOptions { on_failure: Some(OnFailure::Retry), has_steps: true, service, ..Default::default() };
         let declared = self.declared(claim, &options, claim.record.operation).expect("retry needs no settings");
         self.records.retain(|of, old| *of != claim.record || !old.is_over(self.now));
         if let Some((_, Record { grant, .. })) = self.read(&claim.record) {
@@ -355,14 +358,14 @@ impl Model {
         }
     }
 
-    fn reserve_for_record(&mut self, claim: &Claim, options: &ClaimOptions) {
+    fn reserve_for_record(&mut self, claim: &Claim, options: &FlatOptions) {
         let Record { grant, state, .. } = self.records[&claim.record].clone();
         let until = if matches!(state, State::Done(_)) { 0 } else { grant.deadline + grant.evidence_ms };
         self.reserve(claim, options, &grant.prints, until);
     }
 
     /// Starts an attempt, or records one that may have been lost.
-    fn grant(&mut self, claim: &Claim, options: &ClaimOptions, declared: Option<Declared>, start: Start) -> Said {
+    fn grant(&mut self, claim: &Claim, options: &FlatOptions, declared: Option<Declared>, start: Start) -> Said {
         let of = &claim.record;
         let old = self.records.get(of).cloned();
         let mut grant = self.first_grant(claim, options, declared);
@@ -442,7 +445,7 @@ impl Model {
         said
     }
 
-    pub(super) fn first_grant(&self, claim: &Claim, options: &ClaimOptions, declared: Option<Declared>) -> Grant {
+    pub(super) fn first_grant(&self, claim: &Claim, options: &FlatOptions, declared: Option<Declared>) -> Grant {
         let (of, names) = (&claim.record, names(claim, options));
         let policy = self.policy(of);
         let lease_ms = declared.map_or(self.lease_ms(&policy, claim.lease_ms), |(_, lease_ms)| lease_ms);

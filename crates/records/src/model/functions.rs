@@ -5,12 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use semel_core::refusal::Code;
 
 use super::{
-    Done, Grant, Model, Record, Said, State, Word, links::Link, path::WRONG_STATE, progress::Attempts, steps::is_open,
-    waits::Delays,
+    Done, Grant, Model, Record, Request, Said, State, Word, links::Link, path::WRONG_STATE, progress::Attempts,
+    steps::is_open, waits::Delays,
 };
-use crate::data::{
-    ClaimOptions, Command, OnFailure, Oversize, ProposedOutcome, RecordRef, Request, Resolve, Runner, SearchTerm,
-    Steering, WHILE_OPEN,
+use crate::{
+    codec::flat::FlatOptions,
+    data::{
+        Command, OnFailure, Oversize, ProposedOutcome, RecordRef, Resolve, Runner, SearchTerm, Steering, WHILE_OPEN,
+    },
 };
 
 #[derive(Clone, Debug, Default)]
@@ -70,7 +72,7 @@ impl Call {
 
 impl Grant {
     /// R52: whether a claim lacks the support that this call needs.
-    pub(super) fn needs_more_than(&self, options: &ClaimOptions) -> bool {
+    pub(super) fn needs_more_than(&self, options: &FlatOptions) -> bool {
         let supports = options.call.supports;
         self.call().is_some_and(|call| (call.has_context && !supports.context) || (call.needs_later && !supports.later))
     }
@@ -82,7 +84,7 @@ impl Grant {
 
 impl Model {
     /// The call as a new attempt leaves it.
-    pub(super) fn call(&self, runner: Runner, options: &ClaimOptions, before: Option<Call>) -> Call {
+    pub(super) fn call(&self, runner: Runner, options: &FlatOptions, before: Option<Call>) -> Call {
         let first = Call {
             since: self.now,
             has_context: options.call.origin.iter().any(|origin| origin.has_context),
@@ -100,7 +102,7 @@ impl Model {
         }
     }
 
-    pub(super) fn is_read(&self, step: &RecordRef, options: &ClaimOptions) -> bool {
+    pub(super) fn is_read(&self, step: &RecordRef, options: &FlatOptions) -> bool {
         let of = options.step_of.filter(|of| !of.is_optional && options.on_failure == Some(OnFailure::Retry));
         let steps = of.and_then(|of| self.records.get(&of.request.within(&step.tenant))?.grant.steps.as_ref());
         options.call.link.is_none()
@@ -198,7 +200,7 @@ impl Model {
     }
 
     /// A worker takes a completed call, which has no lease.
-    pub(super) fn resume(&mut self, of: &RecordRef, options: &ClaimOptions) -> Said {
+    pub(super) fn resume(&mut self, of: &RecordRef, options: &FlatOptions) -> Said {
         self.steps_mut(of).call = self.retried(of, options);
         let (version, Grant { fence, attempt, point, .. }) = (self.records[of].version, self.records[of].grant.clone());
         Said::New { fence, attempt, begun: true, version, repeated: true, lease_ms: 0, deadline: 0, point }
@@ -244,7 +246,7 @@ impl Model {
     pub(super) fn concerned(&self, command: &Command<'_>) -> Option<RecordRef> {
         let of = match command {
             Command::Claim(request) | Command::LateReport(request, _) => {
-                let (own, options) = (&request.claim.record, &request.options);
+                let (own, options) = (&request.claim.record, Request::of(request).options);
                 return options
                     .step_of
                     .map(|of| of.request.within(&own.tenant))

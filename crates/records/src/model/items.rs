@@ -3,7 +3,10 @@
 use semel_core::{id::Fence, refusal::Code};
 
 use super::{Grant, Model, Record, Said, State, Word, path::WRONG_STATE, steps::is_open};
-use crate::data::{Claim, ClaimOptions, EachClaim, Name, OnFailure, ReasonTag, RecordRef, StepOf, UnknownItems};
+use crate::{
+    codec::flat::{EachClaim, FlatOptions},
+    data::{Claim, Name, OnFailure, ReasonTag, RecordRef, StepOf, UnknownItems},
+};
 
 const STALE: Said = Said::Refused(Code::StaleFence);
 
@@ -72,7 +75,7 @@ impl Model {
     }
 
     /// The call of an item that may be claimed. None if the claim is not for an item.
-    pub(super) fn call_of_item(&self, of: &RecordRef, options: &ClaimOptions) -> Result<Option<StepOf>, Said> {
+    pub(super) fn call_of_item(&self, of: &RecordRef, options: &FlatOptions) -> Result<Option<StepOf>, Said> {
         let Some((step, fence)) = options.each.and_then(EachClaim::step) else { return Ok(None) };
         let (grant, call) = self.running_step(&step.within(&of.tenant))?;
         if grant.fence == fence.0 { Ok(Some(call)) } else { Err(STALE) }
@@ -96,12 +99,12 @@ impl Model {
     }
 
     /// Whether the claim of an item that runs at once is a copy of the one that owns it.
-    pub(super) fn repeats_item(&self, claim: &Claim, options: &ClaimOptions) -> bool {
+    pub(super) fn repeats_item(&self, claim: &Claim, options: &FlatOptions) -> bool {
         options.each.is_some_and(|each| each.limit().is_some())
             && matches!(self.read(&claim.record), Some((Word::Owned { lapsed: false }, it)) if it.grant.attempt_id == claim.attempt_id)
     }
 
-    pub(super) fn may_start_item(&self, of: &RecordRef, options: &ClaimOptions) -> Result<(), Said> {
+    pub(super) fn may_start_item(&self, of: &RecordRef, options: &FlatOptions) -> Result<(), Said> {
         let Some(EachClaim::Item(step, _, limit)) = options.each else { return Ok(()) };
         let has_acted = self.read(of).is_some_and(|(_, it)| it.grant.is_item() && has_acted(&it.grant));
         let is_paused =
@@ -110,7 +113,7 @@ impl Model {
     }
 
     /// What has been decided since the last restore, if the claim is for an item.
-    pub(super) fn decision_for(&self, of: &RecordRef, options: &ClaimOptions) -> Option<UnknownItems> {
+    pub(super) fn decision_for(&self, of: &RecordRef, options: &FlatOptions) -> Option<UnknownItems> {
         let call = self.call_of_item(of, options).ok()??.request.within(&of.tenant);
         self.decision(&self.records[&call].grant)
     }
@@ -124,7 +127,7 @@ impl Model {
     }
 
     /// Whether the claim is for an item that was interrupted by a restore, and that is to run.
-    pub(super) fn reruns_item(&self, of: &RecordRef, options: &ClaimOptions) -> bool {
+    pub(super) fn reruns_item(&self, of: &RecordRef, options: &FlatOptions) -> bool {
         let Some((Word::Unsettled(unsettled), Record { grant, .. })) = self.read(of) else { return false };
         let was_running = grant.fence < self.floor && self.gap_start.is_some_and(|start| start < grant.deadline);
         self.decision_for(of, options) == Some(UnknownItems::Run)
@@ -132,7 +135,7 @@ impl Model {
     }
 
     /// An attempt at this record may have been lost `since` then. If it is an item, its call may be held instead.
-    pub(super) fn ask_about_items(&mut self, of: &RecordRef, options: &ClaimOptions, since: u64) -> Result<(), Said> {
+    pub(super) fn ask_about_items(&mut self, of: &RecordRef, options: &FlatOptions, since: u64) -> Result<(), Said> {
         let Some(call) = self.call_of_item(of, options)?.filter(|_| self.level >= 10) else { return Ok(()) };
         let half_ms = u64::from(options.resend_for_s.unwrap_or(0) / 2) * 1_000;
         if self.decision_for(of, options) == Some(UnknownItems::Hold)
@@ -175,7 +178,7 @@ impl Model {
         }
     }
 
-    pub(super) fn first_each(&self, of: &RecordRef, options: &ClaimOptions) -> Option<Each> {
+    pub(super) fn first_each(&self, of: &RecordRef, options: &FlatOptions) -> Option<Each> {
         let Some((step, _)) = options.each?.step() else {
             return Some(Each::Step {
                 origin: self.position,

@@ -1,10 +1,13 @@
 //! Calls inside calls (R55, R56, R67 and R68).
 
 use super::{
-    Grant, Model, State, Word,
+    Grant, Model, Request, State, Word,
     steps::{Steps, is_open},
 };
-use crate::data::{ClaimOptions, NESTED_CALLS_MAX, RecordRef, Request, WHILE_OPEN};
+use crate::{
+    codec::flat::FlatOptions,
+    data::{NESTED_CALLS_MAX, RecordRef, WHILE_OPEN},
+};
 
 #[derive(Clone, Debug)]
 pub(super) struct Link {
@@ -13,7 +16,7 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) fn of(step: &RecordRef, options: &ClaimOptions) -> Option<Self> {
+    pub(super) fn of(step: &RecordRef, options: &FlatOptions) -> Option<Self> {
         let link = options.call.link.as_ref()?;
         let [call, inside] = [link.call, link.inside].map(|name| Some(name?.within(&step.tenant)));
         Some(Self { call, inside })
@@ -44,7 +47,7 @@ impl Model {
     }
 
     /// A step has just been listed for this claim.
-    pub(super) fn list_link(&mut self, step: &RecordRef, options: &ClaimOptions) {
+    pub(super) fn list_link(&mut self, step: &RecordRef, options: &FlatOptions) {
         let Some((of, mut link)) = options.step_of.zip(Link::of(step, options)) else { return };
         let request = of.request.within(&step.tenant);
         let before = self.steps_mut(&request).clone();
@@ -111,7 +114,7 @@ impl Model {
     }
 
     /// Whether this claim is for a new link of a call that is nested too deep.
-    pub(super) fn is_too_deep(&self, step: &RecordRef, options: &ClaimOptions) -> bool {
+    pub(super) fn is_too_deep(&self, step: &RecordRef, options: &FlatOptions) -> bool {
         let Some(of) = options.step_of.filter(|of| options.call.link.is_some() && !self.is_listed(step, of)) else {
             return false;
         };

@@ -40,13 +40,25 @@ use semel_core::{
 };
 
 use crate::{
-    codec::Logged,
-    data::{Command, Leads, Limits, OwnerOption, Policy, RecordRef, Restored},
+    codec::{Logged, flat::FlatOptions},
+    data::{self, Claim, Command, Leads, Limits, OwnerOption, Policy, RecordRef, Restored},
     rules::admin::clocks::TOLERANCE_MS,
 };
 
 /// The number of clock readings beyond which two are merged.
 const READINGS_MAX: usize = 32;
+
+/// A request with its options as they are logged. The model tells the kinds of claim apart by itself.
+struct Request<'a> {
+    claim: &'a Claim,
+    options: FlatOptions,
+}
+
+impl<'a> Request<'a> {
+    fn of(typed: &'a data::Request<'_>) -> Self {
+        Self { claim: &typed.claim, options: FlatOptions::new(typed.options.clone(), typed.kind.clone()) }
+    }
+}
 
 /// A quarantine.
 #[derive(Clone, Copy, Debug)]
@@ -178,17 +190,18 @@ impl Model {
             Command::Correct(_, details) => Some(details),
             _ => None,
         };
+        let claimed =
+            if let Command::Claim(claim) = &typed { Request::of(claim).options } else { FlatOptions::default() };
         self.is_refusal = details.is_some_and(|details| details.is_refusal)
             || matches!(&typed, Command::Owner(_, Some(OwnerOption::Checked(true))))
-            || matches!(&typed, Command::Claim(read) if read.options.call.is_refusal)
+            || claimed.call.is_refusal
             || matches!(&typed, Command::LateReport(_, report) if report.is_refusal);
         let receipt = command.record().zip(details.and_then(|details| details.receipt));
         let before = receipt.and_then(|(of, _)| self.read(of)).map(|(_, record)| record.clone());
         let request = self.concerned(&typed);
         let refused = command.record().filter(|of| self.is_refusal && !self.has_result(of));
-        self.has_items |= matches!(&typed, Command::Claim(claim) if claim.options.each.is_some());
-        let limit =
-            if let Command::Claim(claim) = &typed { claim.options.each.and_then(|it| it.limit()) } else { None };
+        self.has_items |= claimed.each.is_some();
+        let limit = claimed.each.and_then(|it| it.limit());
         let item = command.record().filter(|_| self.has_items);
         let item = item.map(|of| (of, self.read(of).map(|(word, record)| (word, record.clone()))));
         let were_open = self.needed_open_calls();
@@ -207,15 +220,24 @@ impl Model {
 
     fn run(&mut self, command: &Command<'_>, actual: &Said) -> Said {
         match command {
-            Command::Claim(read) if let Some(result) = &read.options.result => {
+            Command::Claim(read)
+                if let read = &Request::of(read)
+                    && let Some(result) = &read.options.result =>
+            {
                 let said = self.bring_read(read, result, actual);
                 if let Some(of) = read.options.step_of.filter(|_| !matches!(said, Said::Completed { .. })) {
                     self.note_unrecorded(&read.claim.record, &of);
                 }
                 return said;
             }
-            Command::Claim(read) if let Some(ms) = read.options.later_ms => return self.bring_wait(read, ms, actual),
+            Command::Claim(read)
+                if let read = &Request::of(read)
+                    && let Some(ms) = read.options.later_ms =>
+            {
+                return self.bring_wait(read, ms, actual);
+            }
             Command::Claim(request) => {
+                let request = &Request::of(request);
                 let said = self.noted_claim(request, actual);
                 if said.code().is_none() {
                     self.pass_on_needs(request);
@@ -223,9 +245,9 @@ impl Model {
                 return said;
             }
             Command::LateReport(request, report) => {
-                return self.claim(&request.claim, &request.options, Some(report), actual);
+                return self.claim(&request.claim, &Request::of(request).options, Some(report), actual);
             }
-            Command::Cancel(request, _) => return self.cancel(&request.claim, &request.options, actual),
+            Command::Cancel(request, _) => return self.cancel(&request.claim, &Request::of(request).options, actual),
             Command::Owner(owner, Some(OwnerOption::Reached(steps))) => return self.report_reached(owner, steps),
             Command::Owner(owner, option) => return self.owner(owner, option.as_ref(), actual),
             Command::Investigate(investigate, resolver) => return self.investigate(investigate, resolver),

@@ -1,7 +1,10 @@
 //! Which record answers for a claim's names, and their reservations.
 
 use super::{Model, Record, State, Word};
-use crate::data::{Claim, ClaimOptions, ExpiredClaims, Identity, KeyedDigest, NameOwner, RecordRef, WHILE_OPEN};
+use crate::{
+    codec::flat::FlatOptions,
+    data::{Claim, ExpiredClaims, Identity, KeyedDigest, NameOwner, RecordRef, WHILE_OPEN},
+};
 
 const HOLDERS_MAX: usize = 16;
 const HOUR_MS: u64 = 3_600_000;
@@ -43,14 +46,14 @@ pub(super) fn mark(until: &mut u64, now: u64) {
 }
 
 /// A claim's names.
-pub(super) fn names(claim: &Claim, options: &ClaimOptions) -> Vec<Identity> {
+pub(super) fn names(claim: &Claim, options: &FlatOptions) -> Vec<Identity> {
     let all = &options.identities.all;
     if all.is_empty() { vec![Identity::current(&claim.record)] } else { all.clone() }
 }
 
 impl Model {
     /// The record that answers a claim, and what it is to the claim.
-    pub(super) fn holder(&self, claim: &Claim, options: &ClaimOptions, is_report: bool) -> (RecordRef, Found) {
+    pub(super) fn holder(&self, claim: &Claim, options: &FlatOptions, is_report: bool) -> (RecordRef, Found) {
         let mut names = names(claim, options);
         let first = (names[0].name.within(&claim.record.tenant), Found::Vacant);
         names.retain(|name| name.window_s.is_none() || !is_report);
@@ -72,7 +75,7 @@ impl Model {
         })
     }
 
-    fn candidates(&self, claim: &Claim, options: &ClaimOptions, names: &[Identity]) -> Vec<(RecordRef, Found)> {
+    fn candidates(&self, claim: &Claim, options: &FlatOptions, names: &[Identity]) -> Vec<(RecordRef, Found)> {
         let mut all = Vec::new();
         for (place, name) in names.iter().enumerate() {
             let of = name.name.within(&claim.record.tenant);
@@ -185,7 +188,7 @@ impl Model {
     }
 
     /// Points the claim's other names to the addressed record, which has these fingerprints, at least until then.
-    pub(super) fn reserve(&mut self, claim: &Claim, options: &ClaimOptions, prints: &[(u32, KeyedDigest)], until: u64) {
+    pub(super) fn reserve(&mut self, claim: &Claim, options: &FlatOptions, prints: &[(u32, KeyedDigest)], until: u64) {
         let (names, tenant) = (names(claim, options), &claim.record.tenant);
         let request = (self.level >= 6).then(|| prints.to_vec());
         let link = |owner| Link { to: claim.record.clone(), request: request.clone(), owner };
@@ -265,7 +268,7 @@ impl Model {
 }
 
 /// R24: former fingerprints count only in the record's highest scheme.
-fn is_same_request(claim: &Claim, options: &ClaimOptions, via: &Identity, to: &RecordRef, record: &Record) -> bool {
+fn is_same_request(claim: &Claim, options: &FlatOptions, via: &Identity, to: &RecordRef, record: &Record) -> bool {
     let stored = &record.grant.prints;
     let highest = stored.iter().map(|(scheme, _)| *scheme).max();
     let by_own = claim.fingerprints.keyed.iter().any(|print @ (scheme, _)| {
@@ -277,7 +280,7 @@ fn is_same_request(claim: &Claim, options: &ClaimOptions, via: &Identity, to: &R
 }
 
 /// R28: a readable id that looks like a hash matches only itself, and records from before there were hashed ids.
-fn is_same_user(claim: &Claim, options: &ClaimOptions, caller: NameOwner, maker: NameOwner, record: &Record) -> bool {
+fn is_same_user(claim: &Claim, options: &FlatOptions, caller: NameOwner, maker: NameOwner, record: &Record) -> bool {
     let compared =
         claim.fingerprints.keyed.iter().filter(|(scheme, _)| !options.identities.kept_schemes.contains(scheme));
     let is_recent = compared.into_iter().any(|(own, _)| record.grant.prints.iter().any(|(scheme, _)| scheme == own));

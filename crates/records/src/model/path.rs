@@ -9,7 +9,10 @@ use super::{
     links::Link,
     steps::{Steps, is_open},
 };
-use crate::data::{ClaimOptions, OnFailure, RecordRef, StepOf};
+use crate::{
+    codec::flat::FlatOptions,
+    data::{OnFailure, RecordRef, StepOf},
+};
 
 pub(super) const WRONG_STATE: Said = Said::Refused(Code::WrongState);
 
@@ -84,7 +87,7 @@ impl Model {
     }
 
     /// The running attempt claims a step. Returns whether that would leave the path.
-    pub(super) fn reach(&mut self, step: &RecordRef, of: &StepOf, options: &ClaimOptions) -> bool {
+    pub(super) fn reach(&mut self, step: &RecordRef, of: &StepOf, options: &FlatOptions) -> bool {
         let Ok(Grant { steps: Some(steps), .. }) = self.running_request(step, of) else { return false };
         let link = Link::of(step, options);
         let mut missing = self.owed(steps);
@@ -122,7 +125,7 @@ impl Model {
     }
 
     /// Refuses a step that would run, for the reasons of level 7.
-    pub(super) fn may_run(&self, step: &RecordRef, options: &ClaimOptions) -> Result<(), Said> {
+    pub(super) fn may_run(&self, step: &RecordRef, options: &FlatOptions) -> Result<(), Said> {
         let Some(of) = &options.step_of else { return Ok(()) };
         let steps = self.running_request(step, of).map_err(Said::Refused)?.steps.as_ref().expect("it has steps");
         if options.call.link.is_some()

@@ -9,8 +9,9 @@ use super::{
     Model, Said, State,
     record::{Method, Record},
 };
-use crate::data::{
-    Claim, ClaimOptions, Ending, OnFailure, Overrides, Policy, PolicySet, RecordRef, RecoveryPatch, RecoveryPolicy,
+use crate::{
+    codec::flat::FlatOptions,
+    data::{Claim, Ending, OnFailure, Overrides, Policy, PolicySet, RecordRef, RecoveryPatch, RecoveryPolicy},
 };
 
 const RESEND_FOR_S_MAX: u32 = 90 * 24 * 3600;
@@ -104,7 +105,7 @@ impl Model {
     pub(super) fn declared(
         &self,
         claim: &Claim,
-        options: &ClaimOptions,
+        options: &FlatOptions,
         operation: KeyedHash,
     ) -> Result<Option<Declared>, Said> {
         let (tenant, invalid) = (&claim.record.tenant, Err(Said::Refused(Code::InvalidArgument)));

@@ -5,12 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use semel_core::refusal::Code;
 
 use super::{
-    Grant, Model, Said, State, Word,
+    Grant, Model, Request, Said, State, Word,
     functions::Call,
     steps::{Steps, is_open},
     waits::Delays,
 };
-use crate::data::{CallEnding, ClaimOptions, ReasonTag, RecordRef, Request, WHILE_OPEN};
+use crate::{
+    codec::flat::FlatOptions,
+    data::{CallEnding, ReasonTag, RecordRef, WHILE_OPEN},
+};
 
 /// What is kept of a call from its first attempt at level 8 on.
 #[derive(Clone, Debug, Default)]
@@ -132,7 +135,7 @@ impl Model {
     }
 
     /// The stored call as a further attempt finds it.
-    pub(super) fn retried(&self, of: &RecordRef, options: &ClaimOptions) -> Option<Call> {
+    pub(super) fn retried(&self, of: &RecordRef, options: &FlatOptions) -> Option<Call> {
         let grant = &self.records[of].grant;
         let (call, (mut attempts, _)) = (grant.call()?.clone(), self.recounted(grant)?);
         (attempts.lapses, attempts.has_reported, attempts.skips_backoff) = (self.lapses(of), false, false);
@@ -199,7 +202,7 @@ impl Model {
 
     /// Answers a claim. If it is a step's, its call takes note of the answer.
     pub(super) fn noted_claim(&mut self, request: &Request<'_>, actual: &Said) -> Said {
-        let (said, step) = (self.claim(&request.claim, &request.options, None, actual), &request.claim.record);
+        let (said, step) = (self.claim(request.claim, &request.options, None, actual), &request.claim.record);
         let Some(of) = request.options.step_of.filter(|of| self.running_request(step, of).is_ok()) else { return said };
         let call = of.request.within(&step.tenant);
         let is_hopeless = match (&said, self.read(step)) {

@@ -5,7 +5,10 @@ use semel_core::{id::KeyedHash, services};
 use super::{
     Grant, Model, Quarantine, Record, Said, Word, at_least_zero, names::names, policy::Declared, record::Method,
 };
-use crate::data::{Claim, ClaimOptions, EachClaim, Ending, LapseRule, OnFailure, ReasonTag, RecordRef, Runner, Turn};
+use crate::{
+    codec::flat::{EachClaim, FlatOptions},
+    data::{Claim, Ending, LapseRule, OnFailure, ReasonTag, RecordRef, Runner, Turn},
+};
 
 const ATTEMPTS_MAX_DEFAULT: u32 = 50;
 
@@ -21,7 +24,7 @@ impl Model {
     pub(super) fn takeover(
         &self,
         claim: &Claim,
-        options: &ClaimOptions,
+        options: &FlatOptions,
         word: &Word,
         record: &Record,
     ) -> Result<(Option<Declared>, Option<u64>), Said> {

@@ -2,8 +2,8 @@
 
 use semel_core::{id::Fence, refusal::Code};
 
-use super::{Model, Said, path::WRONG_STATE, steps::is_open};
-use crate::data::{Delay, Name, OwnerAction, OwnerCommand, OwnerOption, RecordRef, Request, StepOf};
+use super::{Model, Request, Said, path::WRONG_STATE, steps::is_open};
+use crate::data::{Delay, Name, OwnerAction, OwnerCommand, OwnerOption, RecordRef, StepOf};
 
 impl Model {
     /// An attempt says which steps it has reached.

@@ -6,7 +6,10 @@ use super::{
     names::{mark, names},
     steps::Steps,
 };
-use crate::data::{Claim, ClaimOptions, OnFailure, RecordRef};
+use crate::{
+    codec::flat::FlatOptions,
+    data::{Claim, OnFailure, RecordRef},
+};
 
 pub(super) const RETRIED_MS: u64 = 86_400_000;
 
@@ -18,7 +21,7 @@ impl Model {
     }
 
     /// Whether a request is being renamed, so that a lost attempt may be unknown under all the names that it lists.
-    pub(super) fn may_lack_a_name(&self, claim: &Claim, options: &ClaimOptions) -> bool {
+    pub(super) fn may_lack_a_name(&self, claim: &Claim, options: &FlatOptions) -> bool {
         let of = &claim.record;
         if names(claim, options).iter().any(|name| name.is_renamed) {
             return !self.loss.is_all_recorded;
@@ -53,7 +56,7 @@ impl Model {
     }
 
     /// A step is about to get a grant or to be held.
-    pub(super) fn learn_from_step(&mut self, step: &RecordRef, options: &ClaimOptions) {
+    pub(super) fn learn_from_step(&mut self, step: &RecordRef, options: &FlatOptions) {
         let of = options.step_of.or(self.call_of_item(step, options).ok().flatten());
         let Some(of) = of.filter(|of| self.level >= 8 && !of.is_optional) else { return };
         let call = of.request.within(&step.tenant);

@@ -3,7 +3,10 @@
 use semel_core::refusal::Code;
 
 use super::{Done, Grant, Model, Record, Said, State, Word, functions::Call, path::Path};
-use crate::data::{ClaimOptions, LINKS_MAX, RecordRef, STEPS_MAX, StepOf, WHILE_OPEN};
+use crate::{
+    codec::flat::FlatOptions,
+    data::{LINKS_MAX, RecordRef, STEPS_MAX, StepOf, WHILE_OPEN},
+};
 
 /// A request's steps, each with whether it is optional.
 #[derive(Clone, Debug, Default)]
@@ -52,7 +55,7 @@ impl Model {
     }
 
     /// Refuses a step that may not start.
-    pub(super) fn may_start(&self, step: &RecordRef, options: &ClaimOptions) -> Result<(), Said> {
+    pub(super) fn may_start(&self, step: &RecordRef, options: &FlatOptions) -> Result<(), Said> {
         let Some(of) = &options.step_of else { return Ok(()) };
         let grant = self.running_request(step, of).map_err(Said::Refused)?;
         let is_full = grant.steps.iter().filter(|steps| !steps.has(step)).any(|steps| {

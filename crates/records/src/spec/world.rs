@@ -9,14 +9,17 @@ use sha2::{Digest, Sha256};
 
 use super::{answer, compare, line::Line};
 use crate::{
-    codec::{self, Entry, Logged},
+    codec::{
+        self, Entry, Logged,
+        flat::{CallOptions, EachClaim, FlatOptions},
+    },
     data::{
-        self, Answer, Applied, Basis, Blob, Cancellation, Claim, ClaimAnswer, ClaimOptions, Command, Deed,
-        ExpiredClaims, FeatureRaised, Fingerprints, Forget, Identities, Identity, Init, Investigate, KeyedDigest,
-        LapseRule, Leads, Limits, LostReport, LowEntropyKeys, Name, NameOwner, NodeRetired, Noted, OnFailure,
-        OutcomeDetails, Oversize, OwnerAction, OwnerCommand, OwnerOption, Patch, Policy, PolicyPatch, PolicySet,
-        ProposedOutcome, ProposedPoint, QuarantineEnded, Reconciler, RecordRef, RecoveryPatch, Request, Resolve,
-        ResolverOptions, Restored, Sealed, SearchTerm, StepOf, TenantOpened, Token, Verdict, Wrapped, WritesEnded,
+        self, Answer, Applied, Basis, Blob, Cancellation, Claim, ClaimAnswer, Command, Deed, ExpiredClaims,
+        FeatureRaised, Fingerprints, Forget, Identities, Identity, Init, Investigate, KeyedDigest, LapseRule, Leads,
+        Limits, LostReport, LowEntropyKeys, Name, NameOwner, NodeRetired, Noted, OnFailure, OutcomeDetails, Oversize,
+        OwnerAction, OwnerCommand, OwnerOption, Patch, Policy, PolicyPatch, PolicySet, ProposedOutcome, ProposedPoint,
+        QuarantineEnded, Reconciler, RecordRef, RecoveryPatch, Request, Resolve, ResolverOptions, Restored, Sealed,
+        SearchTerm, StepOf, TenantOpened, Token, Verdict, Wrapped, WritesEnded,
     },
     driver::{MemoryState, apply, check},
     model::Model,
@@ -452,7 +455,7 @@ impl World {
         let id = line.value("id").map_or_else(|| format!("drawn-{number}"), str::to_owned);
         self.names.attempts.insert(uuid(&id), id.clone());
         let after = line.value("after").map(|step| (step, step)).or(line.value("after_read").zip(line.value("of")));
-        let options = ClaimOptions {
+        let flat = FlatOptions {
             on_failure: line
                 .value("on_failure")
                 .map(on_failure)
@@ -478,10 +481,10 @@ impl World {
             call: call_options(line),
             each: match line.value("item_of").map(|step| self.step_of(line, step)) {
                 Some(step) => Some(match line.value("limit") {
-                    Some(limit) => data::EachClaim::Item(step.request, step.fence, limit.parse().expect("a number")),
-                    None => data::EachClaim::StagedItem(step.request, step.fence),
+                    Some(limit) => EachClaim::Item(step.request, step.fence, limit.parse().expect("a number")),
+                    None => EachClaim::StagedItem(step.request, step.fence),
                 }),
-                None => line.flag("each").then_some(data::EachClaim::Step),
+                None => line.flag("each").then_some(EachClaim::Step),
             },
         };
         let claim = Claim {
@@ -499,7 +502,9 @@ impl World {
             not_after: line.ms("not_after").map(|ms| self.time(ms)),
             actor: actor(line),
         };
-        let request = Request::new(claim, options);
+        let (options, kind) = flat.clone().parse();
+        assert_eq!(FlatOptions::new(options.clone(), kind.clone()), flat, "the line mixes two kinds of claim");
+        let request = Request::new(claim, options, kind);
         if let Some(fence) = self.position(line, "report") {
             let lost =
                 line.value("of").filter(|_| data::Feature::LateEvidence.is_on(self.state.globals())).map(|key| {
@@ -689,13 +694,13 @@ fn expanded(text: &str) -> String {
 }
 
 /// `link=KEY` names an inner call, and `link=remote` one that the store can't see.
-fn call_options(line: &Line) -> data::CallOptions {
+fn call_options(line: &Line) -> CallOptions {
     let name = |key| Name::of(&reference(line, key));
     let supports = |word| line.value("supports").is_some_and(|words| words.contains(word));
     let origin = |text| data::Origin { sealed: sealed(text), has_context: line.value("context").is_some() };
     let link =
         |call| data::Link { call: (call != "remote").then(|| name(call)), inside: line.value("inside").map(name) };
-    data::CallOptions {
+    CallOptions {
         supports: data::Supports {
             calls: supports("calls"),
             context: supports("context") || line.value("context").is_some(),

@@ -10,8 +10,8 @@ use crate::service::{
     durable::due::{DUE_WAIT_MS_MAX, DueRequest, LIMIT_DEFAULT, LIMIT_MAX, OPERATIONS_MAX},
     reconcile::steer::SteerRequest,
     request::{
-        CONTEXT_BYTES_MAX, CallRequest, ClaimRequest, LinkRequest, OwnerRequest, REACHED_MAX, READS_MAX, ReadEnd,
-        RecordName, SUPPORTS_MAX, Statement, StepRead, is_link,
+        CONTEXT_BYTES_MAX, CallRequest, ClaimKind, ClaimRequest, LinkRequest, OwnerRequest, REACHED_MAX, READS_MAX,
+        ReadEnd, RecordName, SUPPORTS_MAX, Statement, StepRead, is_link,
     },
 };
 
@@ -34,8 +34,7 @@ pub(super) fn runner(m: &mut v1::ClaimRequest) -> Checked<Option<Runner>> {
 }
 
 /// What the claim of a call adds from feature level 8 on.
-pub(super) fn call(m: &mut v1::ClaimRequest, is_step: bool) -> Checked<CallRequest> {
-    let settles_after_ms = later::settles_after_ms(m, is_step)?;
+pub(super) fn call(m: &mut v1::ClaimRequest) -> Checked<CallRequest> {
     if m.start() && (!m.durable() || m.resumes() || m.within.is_some() || m.wait_ms() > 0) {
         return Err(Refusal::invalid("start needs durable, and cannot be combined with resumes, within or wait_ms"));
     }
@@ -44,7 +43,7 @@ pub(super) fn call(m: &mut v1::ClaimRequest, is_step: bool) -> Checked<CallReque
         if m.context.is_some() || m.keep() {
             return Err(Refusal::invalid("context and keep need durable; set it too, or leave them out"));
         }
-        return Ok(CallRequest { settles_after_ms, ..CallRequest::default() });
+        return Ok(CallRequest::default());
     }
     let context = m.context.take().map(|text| recovery::json_text("context", text, CONTEXT_BYTES_MAX)).transpose()?;
     // A worker can't replace the caller's context.
@@ -57,7 +56,6 @@ pub(super) fn call(m: &mut v1::ClaimRequest, is_step: bool) -> Checked<CallReque
         traceparent: None,
         promises: m.keep() || m.start(),
         starts: m.start(),
-        settles_after_ms,
     })
 }
 
@@ -162,7 +160,7 @@ pub(super) fn reads(given: Vec<v1::StepRead>, may_wait: bool) -> Checked<Vec<Ste
 /// The claim in a `complete`. It starts no attempt, so what only an attempt needs is dropped.
 pub(super) fn reported_claim(mut claim: v1::ClaimRequest) -> Checked<ClaimRequest> {
     claim.step_of.iter_mut().for_each(|of| of.labels.clear());
-    let runner = claim.durable().then_some(Runner::Caller);
+    let is_call = claim.durable() && claim.steps();
     let mut request = ClaimRequest::try_from(v1::ClaimRequest {
         durable: None,
         resumes: None,
@@ -175,7 +173,9 @@ pub(super) fn reported_claim(mut claim: v1::ClaimRequest) -> Checked<ClaimReques
         reached: Vec::new(),
         ..claim
     })?;
-    request.recovery.runner = runner.filter(|_| request.recovery.has_steps);
+    if is_call {
+        request.recovery.kind = ClaimKind::Start(CallRequest::default());
+    }
     Ok(request)
 }
 

@@ -2,19 +2,33 @@
 
 use semel_core::{id::KeyedHash, refusal::Refusal};
 use semel_proto::v1;
-use semel_records::data::ITEMS_LIMIT_MAX;
+use semel_records::data::{Feature, ITEMS_LIMIT_MAX};
 
 use super::{Checked, fence, record};
-use crate::service::request::EachRequest;
+use crate::service::request::ItemRequest;
+
+/// What a claim says about items.
+pub(super) enum Each {
+    /// It is for a step that has them, and may give a cursor.
+    Step(Option<KeyedHash>),
+    Item(Box<ItemRequest>),
+}
+
+impl Each {
+    /// The rules that the claim needs.
+    pub(super) fn feature(&self) -> Feature {
+        if matches!(self, Self::Item(item) if item.limit.is_some()) { Feature::ItemsAsSteps } else { Feature::Items }
+    }
+}
 
 /// Whether the claim is for a step with items, or for an item. An item loses its fingerprints, because it may be read again.
-pub(super) fn each(m: &mut v1::ClaimRequest) -> Checked<Option<Box<EachRequest>>> {
+pub(super) fn each(m: &mut v1::ClaimRequest) -> Checked<Option<Each>> {
     let Some(of) = m.item_of.take() else {
         let Some(of) = m.step_of.as_ref().filter(|of| of.each()) else { return Ok(None) };
         if m.on_failure() != v1::OnFailure::Retry || of.optional() || of.link.is_some() {
             return Err(Refusal::invalid("step_of.each needs a required step with on_failure=retry, and no link"));
         }
-        return Ok(Some(Box::new(EachRequest::Step(of.finished_after.as_deref().map(cursor).transpose()?))));
+        return Ok(Some(Each::Step(of.finished_after.as_deref().map(cursor).transpose()?)));
     };
     let has_method = matches!(m.on_failure(), v1::OnFailure::Hold | v1::OnFailure::Resend);
     if !has_method || m.staged() == of.limit.is_some() || !m.formerly.is_empty() || m.within.is_some() {
@@ -25,9 +39,11 @@ pub(super) fn each(m: &mut v1::ClaimRequest) -> Checked<Option<Box<EachRequest>>
     if of.limit.is_some_and(|limit| !(1..=ITEMS_LIMIT_MAX).contains(&limit)) {
         return Err(Refusal::invalid(format!("item_of: limit must be from 1 to {ITEMS_LIMIT_MAX}")));
     }
-    let checked = record(of.record).and_then(|step| Ok(EachRequest::Item(step, fence(of.fence)?, of.limit)));
+    let checked = record(of.record).and_then(|step| Ok(ItemRequest { step, fence: fence(of.fence)?, limit: of.limit }));
     (m.fingerprints, m.request, m.ignore) = (Vec::new(), Some("null".into()), Vec::new());
-    checked.map(|item| Some(Box::new(item))).map_err(|refusal| Refusal::invalid(format!("item_of: {}", refusal.detail)))
+    checked
+        .map(|item| Some(Each::Item(Box::new(item))))
+        .map_err(|refusal| Refusal::invalid(format!("item_of: {}", refusal.detail)))
 }
 
 fn cursor(text: &str) -> Checked<KeyedHash> {

@@ -79,7 +79,7 @@ impl<L: Log> Decider<'_, L> {
         until: Option<Instant>,
     ) -> Result<Decided, Refusal> {
         // Boxed, here and below: a future is as large as the largest that it may await, and thousands may wait.
-        match (&request.recovery.step_of, until) {
+        match (request.recovery.kind.step(), until) {
             (Some(_), _) => Box::pin(self.step(request, target, &claim, until)).await,
             (None, Some(until)) => Box::pin(self.waiting(target, &claim, until)).await,
             (None, None) => self.at_once(target, claim).await,
@@ -323,7 +323,6 @@ impl<L: Log> Decider<'_, L> {
 /// Whether a step's SDK repeats a claim that must wait. It gives its function no result while a claim is unanswered,
 /// so waiting here would keep the missing steps from being reached.
 fn repeats_itself(replica: &Replica<impl Log>, claim: &ClaimRequest, step: &Target) -> bool {
-    let call =
-        claim.recovery.step_of.as_ref().and_then(|of| replica.records.read().load(&request_target(of, step).record));
+    let call = claim.recovery.kind.step().and_then(|of| replica.records.read().load(&request_target(of, step).record));
     call.is_some_and(|call| call.terms.progress().is_some_and(|progress| progress.supports.calls))
 }

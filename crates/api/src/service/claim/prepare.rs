@@ -5,7 +5,7 @@ use semel_core::{
     refusal::Refusal,
 };
 use semel_records::{
-    data::{Effective, LowEntropyKeys, RecordRef, SERVED_LEVEL, Standing},
+    data::{CallClaim, Effective, Kind, LowEntropyKeys, RecordRef, SERVED_LEVEL, Standing},
     rules::State,
 };
 use tokio::time::Instant;
@@ -15,15 +15,15 @@ use crate::{
     admission::rate::RateLimiter,
     auth::Caller,
     service::{
-        command::draft::{Draft, Resolved},
+        command::draft::Draft,
         identity::{
             created_at::created_at,
             former::identities,
             links::link,
-            step_names::{each, naming_step, step_of},
+            step_names::{item_of, naming_step, step_of},
         },
         replica::{Passed, Replica, Target, log::Log},
-        request::ClaimRequest,
+        request::{CallRequest, ClaimKind, ClaimRequest},
     },
 };
 
@@ -69,15 +69,9 @@ pub(crate) async fn prepare<'a>(
     };
     let (target, identities) =
         identities(replica, caller, request).await.map_err(|refusal| naming_step(request, refusal))?;
-    let resolved = Resolved {
-        identities,
-        not_after,
-        created_at: created_at(replica, &target.record, request),
-        step_of: step_of(replica, caller, request, &target)?,
-        each: each(request, &target)?,
-        link: link(replica, caller, request, &target)?,
-    };
-    let claim = Draft::for_grant(&target, request, resolved);
+    let created_at = created_at(replica, &target.record, request);
+    let kind = kind(replica, caller, request, &target)?;
+    let claim = Draft::of(&target, identities, request, not_after, created_at).with_kind(kind);
     if to == Address::Holder {
         return Box::pin(address_to_holder(replica, caller, target, claim)).await;
     }
@@ -91,6 +85,28 @@ pub(crate) async fn prepare<'a>(
     check_claim_rate(replica, limiter, &target.record, &policy)?;
     wait_for_late_report(replica, &target.record).await?;
     Ok((target, claim))
+}
+
+/// Checks and hashes the names that a claim has for its kind.
+pub(crate) fn kind(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    request: &ClaimRequest,
+    target: &Target,
+) -> Result<Kind, Refusal> {
+    let step = |of| step_of(replica, caller, of, target);
+    let call =
+        |call: &CallRequest| CallClaim { supports: call.supports, promises: call.promises, ..Default::default() };
+    Ok(match &request.recovery.kind {
+        ClaimKind::Key => Kind::Key,
+        ClaimKind::Start(own) => Kind::Start(call(own)),
+        ClaimKind::Resume(own) => Kind::Resume(call(own)),
+        ClaimKind::Unqueued => Kind::Unqueued,
+        ClaimKind::Step(of, settles_after_ms) => Kind::Step(step(of)?, *settles_after_ms),
+        ClaimKind::Link(of, to) => Kind::Link(step(of)?, link(replica, caller, of, to, target)?.into()),
+        ClaimKind::Each(of, _) => Kind::Each(step(of)?),
+        ClaimKind::Item(item) => Kind::Item(item_of(item, target)?),
+    })
 }
 
 /// Addresses a claim to the record that its identities lead to.
@@ -141,7 +157,7 @@ async fn is_recorded(replica: &Replica<impl Log>, claim: &Draft<'_>) -> Result<b
 
 /// Rejects steps outside a durable function, because no worker would finish that request.
 fn admit_steps(request: &ClaimRequest) -> Result<(), Refusal> {
-    if request.recovery.has_steps && request.recovery.runner.is_none() {
+    if matches!(request.recovery.kind, ClaimKind::Unqueued) {
         return Err(Refusal::invalid(
             "only a durable function has steps; move them into one, or send `steps` with `durable` and `kept_request`",
         ));

@@ -11,16 +11,16 @@ use semel_records::{
     rules::{State, call::reads, restore::quarantine::shown_reason},
 };
 
-use super::{decide::Decided, replays, seen::Seen};
+use super::{decide::Decided, prepare::kind, replays, seen::Seen};
 use crate::{
     auth::Caller,
     service::{
         answer::{AnswerRecovery, Check, ClaimAnswer, Found, New, Reason, Replay},
-        command::draft::{Draft, Resolved},
-        identity::{former::identities, step_names::each, users::User},
+        command::draft::Draft,
+        identity::{former::identities, users::User},
         read::items,
         replica::{Replica, Target, log::Log},
-        request::{Checkpoint, ClaimRequest, EachRequest},
+        request::{Checkpoint, ClaimKind, ClaimRequest},
         view::{
             self,
             call::{held_call, is_promised, is_resumed, open_call, stored_call},
@@ -57,7 +57,7 @@ impl<L: Log> Reply<'_, L> {
             return Ok(answer);
         }
         if let Ok(Decided { answer, index, .. }) = &decided
-            && (request.recovery.call.promises
+            && (request.recovery.kind.call().is_some_and(|call| call.promises)
                 || matches!(answer, data::ClaimAnswer::New { head, .. } if is_resumed(head)))
         {
             // R53 and R54: the promise and the order are read from this node's state.
@@ -66,8 +66,8 @@ impl<L: Log> Reply<'_, L> {
         }
         let is_held = matches!(decided, Ok(Decided { answer: data::ClaimAnswer::Indeterminate { .. }, .. }));
         let held = if is_held { Box::pin(self.held_because()).await } else { None };
-        let finished = match (&decided, request.recovery.each.as_deref()) {
-            (Ok(Decided { answer: data::ClaimAnswer::New { head, .. }, .. }), Some(EachRequest::Step(Some(after)))) => {
+        let finished = match (&decided, &request.recovery.kind) {
+            (Ok(Decided { answer: data::ClaimAnswer::New { head, .. }, .. }), ClaimKind::Each(_, Some(after))) => {
                 Some(Box::new(Box::pin(items::finished(replica, target, head, *after)).await?))
             }
             _ => None,
@@ -92,20 +92,20 @@ impl<L: Log> Reply<'_, L> {
         let may_see = || !is_other_user && caller.allows(&id.operation);
         let record = (is_moved && may_see()).then(|| Box::new(id.clone()));
         let mut recovery = AnswerRecovery { record, ..AnswerRecovery::default() };
-        if request.recovery.call.promises
+        if request.recovery.kind.call().is_some_and(|call| call.promises)
             && matches!(answer, data::ClaimAnswer::InProgress { .. } | data::ClaimAnswer::Indeterminate { .. })
             && is_promised(replica, target)
         {
             recovery.feature_level = Some(Feature::CallProgress.level());
         }
         if matches!(answer, data::ClaimAnswer::InProgress { .. } | data::ClaimAnswer::Indeterminate { .. })
-            && request.recovery.call.supports.later
+            && request.recovery.kind.call().is_some_and(|call| call.supports.later)
             && may_see()
         {
             recovery.waiting = waiting(replica, caller, target);
         }
         if matches!(answer, data::ClaimAnswer::InProgress { .. } | data::ClaimAnswer::Indeterminate { .. })
-            && request.recovery.runner.is_some()
+            && request.recovery.kind.call().is_some()
             && may_see()
         {
             recovery.open_call = open_call(replica, target);
@@ -121,7 +121,9 @@ impl<L: Log> Reply<'_, L> {
                     recovery.step = step_id(replica, caller, target, step).map(Box::new);
                 }
             }
-            data::ClaimAnswer::InProgress { .. } if request.recovery.call.supports.calls && !is_other_user => {
+            data::ClaimAnswer::InProgress { .. }
+                if request.recovery.kind.call().is_some_and(|call| call.supports.calls) && !is_other_user =>
+            {
                 recovery.held = held_call(replica, target);
             }
             data::ClaimAnswer::Cancelled { .. } => recovery.is_cancelled = true,
@@ -145,9 +147,9 @@ impl<L: Log> Reply<'_, L> {
         let grant = grant_of(head)?;
         recovery.nested = repeated && request.recovery.within == Some(grant.attempt_id);
         recovery.on_failure = head.terms.recovery.map(|recovery| recovery.on_failure);
-        recovery.has_steps = request.recovery.has_steps;
+        recovery.has_steps = request.recovery.kind.has_steps();
         if recovery.has_steps {
-            recovery.is_durable = request.recovery.runner.is_some();
+            recovery.is_durable = request.recovery.kind.call().is_some();
             recovery.follows_path = true;
             add_earlier_steps(replica, caller, target, head, recovery);
         }
@@ -160,7 +162,7 @@ impl<L: Log> Reply<'_, L> {
         if recovery.is_durable && !recovery.nested {
             self.add_replays(recovery, head)?;
         }
-        if request.recovery.step_of.is_some() {
+        if request.recovery.kind.step().is_some() {
             recovery.check = Check::of(&*replica.records.read(), head);
             recovery.wants_receipt_fence = wants_receipt_fence(&head.terms);
         }
@@ -178,7 +180,11 @@ impl<L: Log> Reply<'_, L> {
         let Self { replica, caller, request, target, .. } = *self;
         let (replays, offers_reads) = {
             let state = &*replica.records.read();
-            (request.recovery.call.replays && Feature::Replays.is_on(state.globals()), reads::are_offered(state, head))
+            (
+                request.recovery.kind.call().is_some_and(|call| call.replays)
+                    && Feature::Replays.is_on(state.globals()),
+                reads::are_offered(state, head),
+            )
         };
         recovery.takes_reached = replays;
         // An attempt can tell a new read from a finished one only if it knows every earlier step.
@@ -195,8 +201,12 @@ impl<L: Log> Reply<'_, L> {
     async fn held_because(&self) -> Option<Held> {
         let Self { replica, caller, request, target, .. } = *self;
         let (named, identities) = identities(replica, caller, request).await.ok()?;
-        let each = each(request, &named).ok()?;
-        let mut claim = Draft::for_grant(&named, request, Resolved { identities, each, ..Resolved::default() });
+        // A step's own settings explain its hold, without its call and its check.
+        let kind = match kind(replica, caller, request, &named).ok()? {
+            data::Kind::Step(..) | data::Kind::Link(..) => data::Kind::Key,
+            kind => kind,
+        };
+        let mut claim = Draft::of(&named, identities, request, None, None).with_kind(kind);
         claim.address(caller, target);
         claim.held_because(&*replica.records.read()).filter(|_| request.on_lapse.is_none())
     }

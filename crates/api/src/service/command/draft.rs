@@ -9,9 +9,8 @@ use semel_core::{
 use semel_records::{
     codec::{self, Logged, bundle::reference},
     data::{
-        Blob, CallOptions, Claim, ClaimAnswer, ClaimOptions, Command, EachClaim, Fingerprints, Held, Identities,
-        Identity, Link, Name, NameOwner, ORIGIN_FENCE, Origin, Reason, ReasonTag, RecordRef, Request, Sealed, Standing,
-        StepOf,
+        Blob, Claim, ClaimAnswer, ClaimOptions, Command, Fingerprints, Held, Identities, Identity, Kind, Name,
+        NameOwner, ORIGIN_FENCE, Origin, Reason, ReasonTag, RecordRef, Request, Sealed, Standing,
     },
     rules::{
         State,
@@ -35,27 +34,16 @@ use crate::{
     },
 };
 
-/// What the service has worked out about a claim, beyond what its request says.
-#[derive(Default)]
-pub(crate) struct Resolved {
-    pub identities: Vec<Identity>,
-    pub not_after: Option<Time>,
-    pub created_at: Option<Time>,
-    pub step_of: Option<StepOf>,
-    pub each: Option<EachClaim>,
-    pub link: Option<Link>,
-}
-
 /// A claim whose sealed fields are still empty: nothing is decided by them. The only way to a command is [`Draft::sealed`].
 #[derive(Clone)]
 pub(crate) struct Draft<'a> {
     unsealed: Box<Request<'static>>,
     request: &'a ClaimRequest,
     is_late_report: bool,
-    has_call_options: bool,
 }
 
 impl<'a> Draft<'a> {
+    /// The claim of a plain key.
     pub(crate) fn of(
         target: &Target,
         all: Vec<Identity>,
@@ -87,30 +75,13 @@ impl<'a> Draft<'a> {
             not_after,
             actor: Sealed::default(),
         };
-        Self {
-            unsealed: Box::new(Request::new(claim, options)),
-            request,
-            is_late_report: false,
-            has_call_options: false,
-        }
+        Self { unsealed: Box::new(Request::new(claim, options, Kind::Key)), request, is_late_report: false }
     }
 
-    /// A claim that asks for a grant, with the options of a call or of one of its steps.
-    pub(crate) fn for_grant(target: &Target, request: &'a ClaimRequest, resolved: Resolved) -> Self {
-        let Resolved { identities, not_after, created_at, step_of, each, link } = resolved;
-        let mut draft = Self { has_call_options: true, ..Self::of(target, identities, request, not_after, created_at) };
-        let call = &request.recovery.call;
-        draft.unsealed.options.step_of = step_of;
-        draft.unsealed.options.each = each;
-        draft.unsealed.options.call = CallOptions {
-            supports: call.supports,
-            promises: call.promises,
-            origin: None,
-            link: link.map(Box::new),
-            settles_after_ms: call.settles_after_ms,
-            is_refusal: false,
-        };
-        draft
+    /// Makes it another kind of claim.
+    pub(crate) fn with_kind(mut self, kind: Kind) -> Self {
+        self.unsealed.kind = kind;
+        self
     }
 
     /// The record that the claim must be addressed to at `now`.
@@ -148,23 +119,22 @@ impl<'a> Draft<'a> {
             let terms = &mut self.unsealed.options.search;
             terms.insert(terms.partition_point(|other| *other < term), term);
         }
-        self.unsealed.options.wakes = claim_wakes(target, self.request);
+        if let Kind::Start(call) | Kind::Resume(call) = &mut self.unsealed.kind {
+            call.wakes = claim_wakes(target, self.request);
+        }
         self
     }
 
     /// The call that it is a link to.
     fn inner_call(&self) -> Option<RecordRef> {
-        Some(self.unsealed.options.call.link.as_ref()?.call?.within(&self.unsealed.claim.record.tenant))
-    }
-
-    /// Makes it a step of a request.
-    pub(crate) fn step_of(&mut self, request: Option<StepOf>) {
-        self.unsealed.options.step_of = request;
+        Some(self.unsealed.kind.link()?.call?.within(&self.unsealed.claim.record.tenant))
     }
 
     /// Lets it start its step only if that other step is completed with this fence.
-    pub(crate) fn after(&mut self, step: Option<(Name, Fence)>) {
-        self.unsealed.options.after = step;
+    pub(crate) fn after(&mut self, other: Option<(Name, Fence)>) {
+        if let Kind::Step(step, _) | Kind::Link(step, _) | Kind::Each(step) = &mut self.unsealed.kind {
+            step.after = other;
+        }
     }
 
     /// Whether a wait has ended between applied time and `now`, so that only the log can answer. `decision` is the one at
@@ -258,8 +228,7 @@ impl<'a> Draft<'a> {
     /// The same, with the identity, the fingerprints and the actor in one ciphertext only if `may_bundle`.
     pub(crate) fn sealed_as(self, caller: &Caller, target: &Target, may_bundle: bool) -> Request<'static> {
         let linked = self.inner_call().map(|inner| self.request.labels.clone().with(&links::label(&inner)));
-        let (Self { mut unsealed, request, is_late_report, has_call_options }, Target { names, record, joined, id }) =
-            (self, target);
+        let (Self { mut unsealed, request, is_late_report }, Target { names, record, joined, id }) = (self, target);
         let claim = unsealed.claim.to_mut();
         let shown: Vec<_> = request
             .fingerprints
@@ -280,8 +249,8 @@ impl<'a> Draft<'a> {
         claim.labels = (!labels.is_empty()).then(|| names.labels(record, labels));
         let kept = request.recovery.kept_request.as_ref().map(|text| names.kept_request(record, text));
         unsealed.options.request = kept.filter(|_| !is_late_report);
-        if has_call_options {
-            unsealed.options.call.origin = origin(&request.recovery.call, target);
+        if let Kind::Start(call) | Kind::Resume(call) = &mut unsealed.kind {
+            call.origin = request.recovery.kind.call().and_then(|own| origin(own, target));
         }
         *unsealed
     }

@@ -12,7 +12,7 @@ use semel_core::{
 };
 use semel_records::{
     codec::Logged,
-    data::{self, Applied, CallEnding, Command, Name, OwnerCommand, OwnerOption, StepOf, Stored},
+    data::{self, Applied, CallEnding, Command, Kind, Name, OwnerCommand, OwnerOption, StepClaim, StepOf, Stored},
     rules::State,
 };
 use semel_storage::encryption::Field;
@@ -86,7 +86,7 @@ impl Piggyback {
         step: &Target,
         claim: &ClaimRequest,
     ) -> Result<Self, Refusal> {
-        let Some(of) = &claim.recovery.step_of else { return Ok(Self::default()) };
+        let Some(of) = claim.recovery.kind.step() else { return Ok(Self::default()) };
         let request = (&request_target(of, step), of.fence);
         let mut piggyback =
             Self::prepare(replica, caller, request, claim.after(), (Some(&of.labels), &of.replaced_labels)).await?;
@@ -146,23 +146,18 @@ impl Piggyback {
             return Err(Refusal::invalid("reads must name steps of the same request; claim other records separately"));
         }
         let step = Target::under(request.names.clone(), id);
-        let mut draft = Draft::of(&step, Vec::new(), &read.claim, None, None);
-        draft.step_of(Some(StepOf { request: Name::of(&request.record), fence, is_optional: false }));
-        draft.after(self.last.replace((Name::of(&step.record), fence)));
-        let mut claim = match &read.end {
-            ReadEnd::Result(outcome) => {
-                let mut claim = draft.sealed(caller, &step);
-                claim.options.result = Some(step.names.outcome(&step.record, fence, outcome).into());
-                claim.options.call.is_refusal = outcome.is_refusal();
-                claim
-            }
-            ReadEnd::Later(ms) => {
-                // Its actor is that of a release too, so it is not part of a bundle.
-                let mut claim = draft.sealed_as(caller, &step, false);
-                claim.options.later_ms = Some(*ms);
-                claim
-            }
+        let of = StepOf { request: Name::of(&request.record), fence, is_optional: false };
+        let own = StepClaim { of, after: self.last.replace((Name::of(&step.record), fence)) };
+        let draft = Draft::of(&step, Vec::new(), &read.claim, None, None);
+        let (mut claim, kind) = match &read.end {
+            ReadEnd::Result(outcome) => (
+                draft.sealed(caller, &step),
+                Kind::ReadResult(own, step.names.outcome(&step.record, fence, outcome).into(), outcome.is_refusal()),
+            ),
+            // Its actor is that of a release too, so it is not part of a bundle.
+            ReadEnd::Later(ms) => (draft.sealed_as(caller, &step, false), Kind::ReadWait(own, *ms)),
         };
+        claim.kind = kind;
         claim.options.service =
             replica.records.read().load(&request.record).and_then(|head| head.terms.service.clone());
         self.results.push(Logged::from(Command::Claim(claim)));

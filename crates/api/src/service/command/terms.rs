@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 
 use crate::service::{
     replica::{Replica, Target, log::Log, names::Names},
-    request::{ClaimRequest, EachRequest, Labels, Outcome},
+    request::{ClaimKind, ClaimRequest, Labels, Outcome},
 };
 
 /// The labels that the proxy and the middleware give every request. Indexing them would make every record larger.
@@ -119,9 +119,9 @@ fn wake_terms<'a>(target: &Target, labels: impl IntoIterator<Item = &'a Labels>)
     own.map(|(name, value)| wake_term(&target.names, name, value)).collect()
 }
 
-/// The wake terms of a claim's labels. It gets here only if the cluster has the level that it needs.
+/// The wake terms of the labels in a call's claim. It gets here only if the cluster has the level that it needs.
 pub(crate) fn claim_wakes(target: &Target, claim: &ClaimRequest) -> Vec<SearchTerm> {
-    let has_them = claim.recovery.runner.is_some() && claim.recovery.needs_level >= Feature::WakeTerms.level();
+    let has_them = claim.recovery.needs_level >= Feature::WakeTerms.level();
     wake_terms(target, has_them.then_some(&claim.labels))
 }
 
@@ -145,16 +145,16 @@ fn added_wakes<'a>(
 pub(crate) fn claim_terms(target: &Target, claim: &ClaimRequest, outcome: Option<&Outcome>) -> Vec<SearchTerm> {
     let sends_key = match claim.recovery.on_failure {
         Some(OnFailure::Resend) => true,
-        method => claim.recovery.step_of.is_some() && method != Some(OnFailure::Receipt),
+        method => claim.recovery.kind.step().is_some() && method != Some(OnFailure::Receipt),
     };
     // The id of a loop's item recurs in many requests, and would crowd out their own labels.
     let is_wanted = |(name, _): &(String, String)| {
-        (claim.recovery.step_of.is_none() && !claim.recovery.is_item()) || name != STEP_ID_LABEL
+        (claim.recovery.kind.step().is_none() && !claim.recovery.is_item()) || name != STEP_ID_LABEL
     };
     let labels = Labels::stored(claim.labels.as_map().clone().into_iter().filter(is_wanted).collect());
     let mut terms = terms(target, &labels, outcome, sends_key);
-    if let Some(EachRequest::Item(step, ..)) = claim.recovery.each.as_deref() {
-        terms.push(items_term(&target.names, &step.operation, &step.key));
+    if let ClaimKind::Item(item) = &claim.recovery.kind {
+        terms.push(items_term(&target.names, &item.step.operation, &item.step.key));
     }
     terms
 }

@@ -20,7 +20,7 @@ use crate::{
     auth::{Caller, Method, caller::forbidden},
     service::{
         replica::{Replica, Target, at, log::Log, names::Names, no_record},
-        request::{ClaimRequest, Labels, RecordName, is_link},
+        request::{ClaimKind, ClaimRequest, Labels, LinkRequest, RecordName, RequestOfStep, is_link},
     },
 };
 
@@ -49,7 +49,7 @@ pub(crate) fn term(names: &Names, inner: &RecordRef) -> SearchTerm {
 
 /// Authorizes a claim's own name. `step_of` checks that a link's key belongs to the call that it names.
 pub(crate) fn authorize_claim(caller: &Caller, claim: &ClaimRequest) -> Result<RecordId, Refusal> {
-    let outer = claim.recovery.step_of.as_ref().filter(|of| of.link.is_some());
+    let outer = if let ClaimKind::Link(of, _) = &claim.recovery.kind { Some(of) } else { None };
     let operation = outer.map_or(&claim.record.operation, |of| &of.record.operation);
     Ok(claim.record.clone().within(caller.authorize(Method::Claim, claim.record.tenant.as_ref(), operation)?))
 }
@@ -100,12 +100,10 @@ async fn authorize_link(
 pub(crate) fn link(
     replica: &Replica<impl Log>,
     caller: &Caller,
-    claim: &ClaimRequest,
+    of: &RequestOfStep,
+    link: &LinkRequest,
     step: &Target,
-) -> Result<Option<Link>, Refusal> {
-    let Some((of, link)) = claim.recovery.step_of.as_ref().and_then(|of| Some((of, of.link.as_ref()?))) else {
-        return Ok(None);
-    };
+) -> Result<Link, Refusal> {
     let inside = link.inside.clone().map(|name| name.within(step.id.tenant.clone()));
     if inside.as_ref().is_some_and(|id| *id == step.id || !is_step_name(&step.names, &request_target(of, step).id, id))
     {
@@ -114,5 +112,5 @@ pub(crate) fn link(
     // Waiting for a call would tell the caller of it.
     let call = link.call.clone().and_then(|name| replica.authorize(caller, Method::Claim, name).ok());
     let name = |id| Name::of(&Target::under(step.names.clone(), id).record);
-    Ok(Some(Link { call: call.filter(|id| id.tenant == step.id.tenant).map(name), inside: inside.map(name) }))
+    Ok(Link { call: call.filter(|id| id.tenant == step.id.tenant).map(name), inside: inside.map(name) })
 }

@@ -4,7 +4,7 @@ use semel_core::{
     id::{RecordId, hex},
     refusal::{Code, Refusal},
 };
-use semel_records::data::{EachClaim, Name, StepOf};
+use semel_records::data::{ItemClaim, Name, StepClaim, StepOf};
 use sha2::{Digest, Sha256};
 
 use super::users::looks_hashed;
@@ -12,7 +12,7 @@ use crate::{
     auth::{Caller, Method},
     service::{
         replica::{Replica, Target, log::Log, names::Names},
-        request::{ClaimRequest, EachRequest, RequestOfStep, is_link},
+        request::{ClaimRequest, ItemRequest, RequestOfStep, is_link},
     },
 };
 
@@ -43,7 +43,7 @@ pub fn is_for_id(key: &str, id: &str) -> bool {
 
 /// Says which step a credential does not cover.
 pub(crate) fn naming_step(claim: &ClaimRequest, refusal: Refusal) -> Refusal {
-    if claim.recovery.step_of.is_some() { forbidden_step(claim, refusal) } else { refusal }
+    if claim.recovery.kind.step().is_some() { forbidden_step(claim, refusal) } else { refusal }
 }
 
 /// The same for a claim that is known to be a step's.
@@ -67,14 +67,13 @@ pub(crate) fn may_see(caller: &Caller, request: &Target, step: &RecordId) -> boo
     caller.allows(&step.operation) || (is_link(&step.operation) && caller.allows(&request.id.operation))
 }
 
-/// Checks what a claim says about steps, and returns the request of a step.
+/// Checks that a step's name belongs to its request.
 pub(crate) fn step_of(
     replica: &Replica<impl Log>,
     caller: &Caller,
-    claim: &ClaimRequest,
+    of: &RequestOfStep,
     target: &Target,
-) -> Result<Option<StepOf>, Refusal> {
-    let Some(of) = &claim.recovery.step_of else { return Ok(None) };
+) -> Result<StepClaim, Refusal> {
     let request = replica.authorize(caller, Method::Claim, of.record.clone())?;
     if !is_step_name(&target.names, &request, &target.id) {
         return Err(Refusal::invalid(
@@ -82,23 +81,19 @@ pub(crate) fn step_of(
         ));
     }
     let request = Name::of(&Target::under(target.names.clone(), request).record);
-    Ok(Some(StepOf { request, fence: of.fence, is_optional: of.is_optional }))
+    Ok(StepClaim { of: StepOf { request, fence: of.fence, is_optional: of.is_optional }, after: None })
 }
 
-/// Checks what a claim says about items. An item has its step's operation, so the same credentials cover both.
-pub(crate) fn each(claim: &ClaimRequest, target: &Target) -> Result<Option<EachClaim>, Refusal> {
-    let (step, fence, limit) = match claim.recovery.each.as_deref() {
-        None => return Ok(None),
-        Some(EachRequest::Step(_)) => return Ok(Some(EachClaim::Step)),
-        Some(EachRequest::Item(step, fence, limit)) => (step.clone().within(target.id.tenant.clone()), *fence, *limit),
-    };
+/// Checks that an item's name belongs to its step. An item has its step's operation, so the same credentials cover both.
+pub(crate) fn item_of(item: &ItemRequest, target: &Target) -> Result<ItemClaim, Refusal> {
+    let step = item.step.clone().within(target.id.tenant.clone());
     if step.operation != target.id.operation || !is_step_name(&target.names, &step, &target.id) {
         return Err(Refusal::invalid(
             "an item has the operation of the step in item_of, a key that starts with its downstream key, and no principal",
         ));
     }
     let step = Name::of(&Target::under(target.names.clone(), step).record);
-    Ok(Some(limit.map_or(EachClaim::StagedItem(step, fence), |limit| EachClaim::Item(step, fence, limit))))
+    Ok(ItemClaim { step, fence: item.fence, limit: item.limit })
 }
 
 /// The same for a step of a request, if the caller may see it.

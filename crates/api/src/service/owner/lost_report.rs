@@ -9,7 +9,7 @@ use semel_core::{
 };
 use semel_records::{
     codec::Logged,
-    data::{Claim, Command, LostReport},
+    data::{Claim, Command, Kind, LostReport},
     rules::State,
 };
 use subtle::ConstantTimeEq;
@@ -23,7 +23,7 @@ use crate::{
         identity::{former::identities, step_names::step_of},
         owner,
         replica::{Replica, Target, log::Log},
-        request::{ClaimRequest, Outcome, OwnerAction, OwnerRequest, ProvenClaim},
+        request::{ClaimKind, ClaimRequest, Outcome, OwnerAction, OwnerRequest, ProvenClaim},
     },
 };
 
@@ -74,10 +74,16 @@ async fn report(
     let mut moves = 0;
     loop {
         let (named, identities) = identities(replica, caller, request).await?;
-        let mut claim = Draft::of(&named, identities, request, None, None).for_late_report();
+        // A report starts no attempt, so it says only what role its record has.
+        let kind = match &request.recovery.kind {
+            kind if let Some(of) = kind.step() => Kind::Step(step_of(replica, caller, of, &named)?, None),
+            ClaimKind::Start(_) => Kind::Start(Default::default()),
+            ClaimKind::Unqueued => Kind::Unqueued,
+            _ => Kind::Key,
+        };
+        let claim = Draft::of(&named, identities, request, None, None).with_kind(kind).for_late_report();
         let mut lost = None;
-        if let Some(of) = &request.recovery.step_of {
-            claim.step_of(step_of(replica, caller, request, &named)?);
+        if let Some(of) = request.recovery.kind.step() {
             let id = replica.authorize(caller, Method::Claim, of.record.clone())?;
             lost = Some(claim_of_request(caller, &Target::under(named.names.clone(), id), request));
         }

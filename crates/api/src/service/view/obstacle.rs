@@ -35,7 +35,7 @@ pub(crate) fn obstacle_answer(
     attempt_id: Uuid,
     refusal: &Refusal,
 ) -> Option<ClaimAnswer> {
-    let (of, since) = (claim.recovery.step_of.as_ref()?, replica.log.now());
+    let (of, since) = (claim.recovery.kind.step()?, replica.log.now());
     let held = |word, reason| {
         (Some(word), Found::Indeterminate { since, reason: Reason(reason), retry_after_ms: HELD_RETRY_AFTER_MS })
     };

@@ -23,7 +23,7 @@ fn with_retake(request: &mut data::Request<'_>) {
 
 /// As a node of 0.7.0 proposed a claim with `steps` and without `durable`.
 fn with_steps(request: &mut data::Request<'_>) {
-    (request.options.has_steps, request.options.on_failure) = (true, Some(OnFailure::Retry));
+    (request.kind, request.options.on_failure) = (data::Kind::Unqueued, Some(OnFailure::Retry));
 }
 
 impl Running {
@@ -114,7 +114,7 @@ async fn a_new_request_with_steps_is_refused_and_a_stored_one_answers_its_retry(
     let running = Running::start().await;
     let retry = || {
         let mut claim = request(0);
-        claim.recovery.has_steps = true;
+        claim.recovery.kind = request::ClaimKind::Unqueued;
         claim
     };
     let refusal = running.service.claim(&Caller::open(), retry()).await.unwrap_err();

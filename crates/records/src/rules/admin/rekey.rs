@@ -12,7 +12,7 @@ use super::{audit, closing, sealing, token};
 use crate::{
     codec::KeyRow,
     data::{
-        Answer, AuditKind, Command, DataKeyAdded, DataKeyRemoved, DataKeys, Enabled, Event, Formed, KeyRotated,
+        Answer, AuditKind, Command, DataKeyAdded, DataKeyRemoved, DataKeys, Enabled, Event, Formed, KeyRotated, Kind,
         OuterKey, OwnerAction, OwnerOption, ProposedOutcome, Request, Rewrapped, RingEntry, RingState, RootsRewrapped,
         Sealed, Sealing, SealingEnabled, Verdict,
     },
@@ -174,9 +174,10 @@ pub(crate) fn admit_command(state: &impl State, command: &Command<'_>) -> Result
     }
     let check = |tenant, fields: &[Option<&Sealed>]| admit(state, Some(tenant), fields.iter().flatten().copied());
     match command {
-        Command::Claim(request) => {
-            admit_request(state, request, request.options.result.as_deref().map_or([None, None], of_outcome))
+        Command::Claim(read) if let Kind::ReadResult(_, result, _) = &read.kind => {
+            admit_request(state, read, of_outcome(result))
         }
+        Command::Claim(request) => admit_request(state, request, [None, None]),
         Command::Cancel(request, by) => admit_request(state, request, [Some(&by.actor), Some(&by.evidence)]),
         Command::LateReport(request, report) => {
             let lost = report.request.iter().flat_map(|claim| [&claim.id, &claim.fingerprints.sealed, &claim.actor]);
@@ -253,7 +254,7 @@ pub(crate) fn admit_command(state: &impl State, command: &Command<'_>) -> Result
 fn admit_request(state: &impl State, request: &Request<'_>, more: [Option<&Sealed>; 2]) -> Result<(), Refusal> {
     let Request { claim, options, .. } = request;
     let own = [&claim.id, &claim.fingerprints.sealed, &claim.actor].into_iter().chain(&claim.labels);
-    let own = own.chain(options.call.origin.as_ref().map(|origin| &origin.sealed));
+    let own = own.chain(request.kind.call().and_then(|call| Some(&call.origin.as_ref()?.sealed)));
     admit(state, Some(&claim.record.tenant), own.chain(&options.request).chain(more.into_iter().flatten()))
 }
 

@@ -23,7 +23,7 @@ use semel_core::{
 
 use super::{links, reach};
 use crate::{
-    data::{Function, Head, Name, OnFailure, Path, RecordRef, Request, Reread, StepOf, Stored, Terms},
+    data::{Function, Head, Kind, Name, OnFailure, Path, RecordRef, Request, Reread, StepOf, Stored, Terms},
     rules::{index::change::amend, obstacle, replay::fallbacks, restore::losses, state::State},
 };
 
@@ -55,7 +55,7 @@ pub(crate) fn is_off_path(state: &impl State, call: &Terms, claim: &Request<'_>,
     // R55. An earlier attempt may have run a read around a link, or made an inner call, without claiming it.
     let has_run = || {
         call.links().iter().any(|(_, link)| link.inside == Some(step))
-            || claim.options.call.link.as_ref().is_some_and(|link| links::inner(state, tenant, link, now).is_some())
+            || claim.kind.link().is_some_and(|link| links::inner(state, tenant, link, now).is_some())
     };
     missing(state, tenant, call, now).next().is_some() && reach::is_new(call, step) && !has_run()
 }
@@ -78,7 +78,7 @@ pub(crate) fn after_claim(
     }
     let is_off_path = is_off_path(state, &call, claim, now);
     if is_off_path || fallbacks::is_passed(&call, name) {
-        let around = claim.options.call.link.as_ref().and_then(|link| link.inside);
+        let around = claim.kind.link().and_then(|link| link.inside);
         reach::wait(state, tenant, &mut call, of.fence, around, now);
         if is_off_path && reach::has_waited(&call.path, now) {
             call.path.diverged = missing(state, tenant, &call, now).collect();
@@ -173,8 +173,8 @@ pub(crate) fn is_read(state: &impl State, of: &StepOf, claim: &Request<'_>) -> b
     };
     claim.options.on_failure == Some(OnFailure::Retry)
         && !of.is_optional
-        && claim.options.each.is_none()
-        && (claim.options.call.link.is_none() || planted!(LinkIsRead))
+        && !matches!(claim.kind, Kind::Each(_))
+        && (claim.kind.link().is_none() || planted!(LinkIsRead))
         && state.load(&of.request.within(&step.tenant)).is_some_and(takes_it)
 }
 

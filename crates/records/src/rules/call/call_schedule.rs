@@ -135,8 +135,8 @@ pub(crate) fn request_of(state: &impl State, record: &RecordRef) -> Option<Recor
 pub(crate) fn affected_by(state: &impl State, command: &Command<'_>) -> Option<RecordRef> {
     match command {
         Command::Claim(request) | Command::LateReport(request, _) => {
-            let (record, options) = (&request.claim.record, &request.options);
-            options.step_of.map(|of| of.request.within(&record.tenant)).or(options.runner.map(|_| record.clone()))
+            let (record, kind) = (&request.claim.record, &request.kind);
+            kind.step_of().map(|of| of.request.within(&record.tenant)).or(kind.call().map(|_| record.clone()))
         }
         Command::Owner(command, _) => request_of(state, &command.record),
         Command::Investigate(command, _) => request_of(state, &command.record),

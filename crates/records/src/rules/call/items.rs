@@ -34,8 +34,8 @@ use semel_core::{
 use super::steps;
 use crate::{
     data::{
-        Each, EachClaim, Feature, Grant, Head, Item, Items, Moment, Name, OnFailure, ReasonTag, RecordRef, Request,
-        Standing, StepOf, Stored, Tally, UnknownItems,
+        Each, Feature, Grant, Head, Item, ItemClaim, Items, Kind, Moment, Name, OnFailure, ReasonTag, RecordRef,
+        Request, Standing, StepOf, Stored, Tally, UnknownItems,
     },
     rules::{
         answers::stale,
@@ -78,7 +78,7 @@ fn running(state: &impl State, tenant: &Tenant, step: Name, now: Time) -> Result
 
 /// The step of an item's claim. None for any other claim.
 fn of_claim(state: &impl State, request: &Request<'_>, now: Time) -> Result<Option<Running>, Refusal> {
-    let Some((step, fence)) = request.options.each.and_then(EachClaim::step) else { return Ok(None) };
+    let Kind::Item(ItemClaim { step, fence, .. }) = request.kind else { return Ok(None) };
     let step = running(state, &request.claim.record.tenant, step, now)?;
     if step.fence == fence { Ok(Some(step)) } else { Err(stale()) }
 }
@@ -97,7 +97,7 @@ pub(crate) fn check_claim(
 }
 
 fn limit_of(request: &Request<'_>) -> Option<u32> {
-    request.options.each?.limit()
+    request.kind.item()?.limit
 }
 
 /// R78: refuses to grant a further item during a pause. One that may have acted is not a further one.
@@ -158,9 +158,9 @@ pub(crate) fn runs_again(state: &impl State, request: &Request<'_>, item: &Head,
 
 /// What the first attempt of this claim stores.
 pub(crate) fn first_terms(state: &impl State, request: &Request<'_>, moment: Moment) -> Option<Each> {
-    Some(match request.options.each? {
-        EachClaim::Step => Each::Step(Items { origin: moment.position, ..Items::default() }),
-        EachClaim::StagedItem(step, _) | EachClaim::Item(step, ..) => {
+    Some(match request.kind {
+        Kind::Each(_) => Each::Step(Items { origin: moment.position, ..Items::default() }),
+        Kind::Item(ItemClaim { step, limit, .. }) => {
             let record = &request.claim.record;
             let origin = state.load(&step.within(&record.tenant))?.terms.items()?.origin;
             let was_released = |old: Arc<Head>| {
@@ -169,9 +169,10 @@ pub(crate) fn first_terms(state: &impl State, request: &Request<'_>, moment: Mom
                     && !Standing::of(Some(&old), moment.at, state.globals()).is_gone()
                     && !planted!(ReleasedItemStarves)
             };
-            let is_first_try = limit_of(request).is_some() && !state.load(record).is_some_and(was_released);
+            let is_first_try = limit.is_some() && !state.load(record).is_some_and(was_released);
             Each::Item(Item { step, origin, checked_at: moment.at, is_first_try })
         }
+        _ => return None,
     })
 }
 

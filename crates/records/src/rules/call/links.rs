@@ -52,7 +52,7 @@ pub(crate) fn inner(state: &impl State, tenant: &Tenant, link: &Link, now: Time)
 
 /// Notes that a step which has just been listed is a link, if its claim says so.
 pub(crate) fn enlist(state: &mut impl State, claim: &Request<'_>, now: Time) {
-    let Some((of, link)) = claim.options.step_of.zip(claim.options.call.link.as_deref()) else { return };
+    let Some((of, link)) = claim.kind.step_of().zip(claim.kind.link()) else { return };
     let (step, tenant) = (Name::of(&claim.claim.record), &claim.claim.record.tenant);
     let call = of.request.within(tenant);
     // A renamed function's call keeps its record, to which the new name may not lead yet.
@@ -93,7 +93,7 @@ pub(crate) fn keep_for_older_links(state: &mut impl State, tenant: &Tenant, call
 
 /// R67: a call's claim may show that the name which its links know stands for a record under another one.
 pub(crate) fn follow_name(state: &mut impl State, claim: &Request<'_>, now: Time) {
-    if claim.options.runner.is_none() {
+    if claim.kind.call().is_none() {
         return;
     }
     let record = &claim.claim.record;

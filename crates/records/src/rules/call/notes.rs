@@ -10,7 +10,7 @@ use semel_core::{
 
 use super::{call_path, call_schedule, order, person, steps};
 use crate::{
-    data::{ClaimAnswer, Feature, Head, Moment, Name, Request, Runner, Standing},
+    data::{ClaimAnswer, Feature, Head, Kind, Moment, Name, Request, Standing},
     rules::{
         index::change::amend_progress,
         key::{read, repeat},
@@ -33,18 +33,17 @@ pub(crate) enum Note {
 impl Note {
     /// For the claim of a call with this standing.
     pub(crate) fn of_call(claim: &Request<'_>, standing: Standing<'_>) -> Option<Self> {
-        let options = &claim.options;
-        let (head, _) = standing.present().filter(|_| options.call.promises && standing.is_open())?;
-        let may_run = !options.identities.read_only && head.terms.is_supported_by(options.call.supports);
+        let call = claim.kind.call().filter(|call| call.promises)?;
+        let (head, _) = standing.present().filter(|_| standing.is_open())?;
+        let may_run = !claim.options.identities.read_only && head.terms.is_supported_by(call.supports);
         (may_run && !head.terms.function.as_ref()?.progress.is_promised).then_some(Self::Promised)
     }
 
     /// For a worker's claim of a call.
     pub(crate) fn of_worker(state: &impl State, claim: &Request<'_>, call: &Head, now: Time) -> Option<Self> {
-        let options = &claim.options;
-        let is_news = options.runner == Some(Runner::Worker)
-            && !(options.identities.read_only || call.terms.needs_person)
-            && !call.terms.is_supported_by(options.call.supports)
+        let Kind::Resume(worker) = &claim.kind else { return None };
+        let is_news = !(claim.options.identities.read_only || call.terms.needs_person)
+            && !call.terms.is_supported_by(worker.supports)
             && call_schedule::due_at(state, &claim.claim.record, call, now).is_some_and(|at| at <= now);
         (is_news && Feature::NeedsPerson.is_on(state.globals())).then_some(Self::Unsupported)
     }
@@ -56,7 +55,7 @@ impl Note {
         answer: Result<&ClaimAnswer, &Refusal>,
         now: Time,
     ) -> Option<Self> {
-        let (step, of) = (&claim.claim.record, claim.options.step_of?);
+        let (step, of) = (&claim.claim.record, claim.kind.step_of()?);
         let call = steps::running_request(state, &of, &step.tenant, now).ok()?;
         let progress = call.terms.progress()?;
         let is_refused = match answer {

@@ -17,7 +17,7 @@ use semel_core::{
 };
 
 use crate::{
-    data::{Command, Feature, Head, Name, OutcomeKind, OwnerOption, RecordRef, Standing, Started, Stored, Terms},
+    data::{Command, Feature, Head, Kind, Name, OutcomeKind, OwnerOption, RecordRef, Standing, Started, Stored, Terms},
     rules::{index::change::amend_progress, key::read, replay::fallbacks::is_optional, state::State},
 };
 
@@ -93,7 +93,7 @@ pub(crate) fn refused_by(state: &impl State, command: &Command<'_>, now: Time) -
         Command::Owner(owner, Some(OwnerOption::Checked(true))) => &owner.record,
         Command::Owner(owner, Some(OwnerOption::Details(details))) if details.is_refusal => &owner.record,
         Command::Resolve(resolve, _, Some(details)) if details.is_refusal => &resolve.record,
-        Command::Claim(read) if read.options.call.is_refusal => &read.claim.record,
+        Command::Claim(read) if matches!(read.kind, Kind::ReadResult(.., true)) => &read.claim.record,
         Command::LateReport(request, report) if report.is_refusal => &request.claim.record,
         _ => return None,
     };

@@ -59,18 +59,19 @@ pub fn are_offered(state: &impl State, request: &Head) -> bool {
 pub(crate) fn apply(
     state: &mut impl State,
     read: &Request<'_>,
+    of: &StepOf,
     outcome: &ProposedOutcome,
+    is_refusal: bool,
     moment: Moment,
 ) -> Result<ClaimAnswer, Refusal> {
     let (step, now) = (&read.claim.record, moment.at);
-    let of = read.options.step_of.ok_or_else(must_be_claimed)?;
     let request = of.request.within(&step.tenant);
     let open_call = |head: &Head| matches!(&head.stored, Stored::InProgress(grant) | Stored::Indeterminate(grant, _) if grant.fence() == of.fence);
     // R51: the function has used the value, even if it is refused below. A result doesn't wait for its reads.
     if state.load(&request).is_some_and(|head| open_call(&head) && head.terms.steps.iter().any(|it| it.is_incomplete)) {
         calls::edit(state, &request, now, Function::note_reread);
     }
-    let answer = record(state, read, &of, outcome, moment);
+    let answer = record(state, read, of, outcome, is_refusal, moment);
     // R92: but it must not rest on a value that an earlier attempt's read has not got, as after a verdict.
     if answer.is_err()
         && let Some(call) = state.load(&request).filter(|head| open_call(head))
@@ -92,6 +93,7 @@ fn record(
     read: &Request<'_>,
     of: &StepOf,
     outcome: &ProposedOutcome,
+    is_refusal: bool,
     moment: Moment,
 ) -> Result<ClaimAnswer, Refusal> {
     let record = &read.claim.record;
@@ -101,7 +103,6 @@ fn record(
     if let ClaimAnswer::New { head, .. } = &answer
         && let Some(grant) = head.grant()
     {
-        let is_refusal = read.options.call.is_refusal;
         let completion =
             Completion { record, head, grant, outcome, is_refusal, fence: of.fence, moment, is_by_other: false };
         let completed = completion.store(state)?;
@@ -118,11 +119,16 @@ fn record(
 }
 
 /// R93: applies a claim that brings its wait. It is granted and released, and gets the answer of that release.
-pub(crate) fn wait(state: &mut impl State, read: &Request<'_>, ms: u32, moment: Moment) -> Result<Answer, Refusal> {
+pub(crate) fn wait(
+    state: &mut impl State,
+    read: &Request<'_>,
+    of: &StepOf,
+    ms: u32,
+    moment: Moment,
+) -> Result<Answer, Refusal> {
     let (record, now) = (&read.claim.record, moment.at);
-    let of = read.options.step_of.ok_or_else(must_be_claimed)?;
-    steps::running_request(state, &of, &record.tenant, now)?;
-    let answer = check(state, read, &of, now).and_then(|()| {
+    steps::running_request(state, of, &record.tenant, now)?;
+    let answer = check(state, read, of, now).and_then(|()| {
         let ClaimAnswer::New { head, .. } = claim::apply(state, read, moment)? else { return Err(must_be_claimed()) };
         let grant = head.grant().ok_or_else(must_be_claimed)?;
         let (fence, actor) = (grant.fence(), grant.actor.clone());

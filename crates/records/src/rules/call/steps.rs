@@ -37,8 +37,8 @@ use semel_core::{
 use super::{call_path, links, optional, order, path, reach};
 use crate::{
     data::{
-        Feature, Grant, Head, LINKS_MAX, Moment, Name, OnFailure, RecordRef, Request, STEPS_MAX, Standing, Started,
-        StepOf, Stored, Terms, WHILE_OPEN,
+        Feature, Grant, Head, Kind, LINKS_MAX, Moment, Name, OnFailure, RecordRef, Request, STEPS_MAX, Standing,
+        Started, StepClaim, StepOf, Stored, Terms, WHILE_OPEN,
     },
     rules::{
         answers::stale,
@@ -56,19 +56,19 @@ use crate::{
 };
 
 /// Refuses a step that may not start.
-pub(crate) fn check_start(state: &impl State, of: &StepOf, claim: &Request<'_>, now: Time) -> Result<(), Refusal> {
-    let step = &claim.claim.record;
+pub(crate) fn check_start(state: &impl State, claim: &Request<'_>, now: Time) -> Result<(), Refusal> {
+    let (step, Some(StepClaim { of, after })) = (&claim.claim.record, claim.kind.step()) else { return Ok(()) };
     let request = running_request(state, of, &step.tenant, now)?;
     let (terms, is_listed) = (&request.terms, request.terms.has_step(Name::of(step)));
     if terms.is_call() {
         call_path::check_wanted(&request, of, step)?;
     }
-    if claim.options.call.link.is_some() && terms.progress().is_none() {
+    if claim.kind.link().is_some() && terms.progress().is_none() {
         return Err(Refusal::invalid(
             "step_of.link needs a call of a durable function that was granted at feature level 8; leave it out",
         ));
     }
-    if claim.options.each.is_some() && !terms.is_call() {
+    if matches!(claim.kind, Kind::Each(_)) && !terms.is_call() {
         return Err(Refusal::invalid("step_of.each needs a call of a durable function; leave it out"));
     }
     let is_recorded = |(name, fence): (Name, Fence)| {
@@ -76,7 +76,7 @@ pub(crate) fn check_start(state: &impl State, of: &StepOf, claim: &Request<'_>, 
         matches!(Standing::of(head.as_deref(), now, state.globals()), Standing::Completed { head, expired_since: None, .. }
             if head.outcome().is_some_and(|outcome| outcome.fence == fence))
     };
-    if !claim.options.after.is_none_or(is_recorded) {
+    if !after.is_none_or(is_recorded) {
         return Err(Refusal::new(Code::WrongState, "the result in `after` was not recorded; report it alone first"));
     }
     path::check_start(state, &request, of, claim, now)?;
@@ -95,7 +95,7 @@ pub(crate) fn check_start(state: &impl State, of: &StepOf, claim: &Request<'_>, 
         return Err(Refusal::new(Code::WrongState, detail));
     }
     if !has_room(terms, claim) {
-        return Err(Refusal::invalid(match claim.options.call.link {
+        return Err(Refusal::invalid(match claim.kind.link() {
             Some(_) => format!("a call may have at most {LINKS_MAX} calls inside it; put several items into one call"),
             None => format!(
                 "a call may have at most {STEPS_MAX} steps; use `steps.each` for new calls, and finish this one by \
@@ -103,19 +103,19 @@ pub(crate) fn check_start(state: &impl State, of: &StepOf, claim: &Request<'_>, 
             ),
         }));
     }
-    claim.options.call.link.as_ref().map_or(Ok(()), |_| links::check_depth(state, of.request.within(&step.tenant)))
+    claim.kind.link().map_or(Ok(()), |_| links::check_depth(state, of.request.within(&step.tenant)))
 }
 
 /// R60: the time that a step's claim declares for its check. It counts only in a call from feature level 8 on.
 pub(crate) fn settles_after_ms(state: &impl State, claim: &Request<'_>) -> Option<u32> {
-    let (ms, of) = claim.options.call.settles_after_ms.zip(claim.options.step_of)?;
+    let Kind::Step(StepClaim { of, .. }, Some(ms)) = claim.kind else { return None };
     state.load(&of.request.within(&claim.claim.record.tenant))?.terms.progress().map(|_| ms)
 }
 
 /// Links have a limit of their own, and so have the other steps that have failed.
 fn has_room(request: &Terms, claim: &Request<'_>) -> bool {
     let step = Name::of(&claim.claim.record);
-    if claim.options.call.link.is_some() {
+    if claim.kind.link().is_some() {
         let others = request.links().iter().filter(|(name, _)| *name != step && reach::is_known(request, *name));
         return request.progress().is_some() && others.count() < LINKS_MAX;
     }

@@ -28,10 +28,10 @@ use super::{
 use crate::{
     codec::bundle,
     data::{
-        Attempt, Claim, ClaimAnswer, ClaimOptions, Completed, EARLIER_FENCES_MAX, Effective, ExpiredClaims,
-        ExpiredReason, Feature, Fingerprints, Function, Globals, Grant, Head, Held, Identities, Indeterminate,
+        Attempt, CallClaim, Claim, ClaimAnswer, ClaimOptions, Completed, EARLIER_FENCES_MAX, Effective, ExpiredClaims,
+        ExpiredReason, Feature, Fingerprints, Function, Globals, Grant, Head, Held, Identities, Indeterminate, Kind,
         LapseRule, Moment, Name, OnFailure, Path, Progress, Reason, ReasonTag, RecordRef, Recovery, Replay, Request,
-        Role, Runner, Standing, StateWord, Steps, Stored, Tally, Terms,
+        Role, Standing, StateWord, Steps, Stored, Supports, Tally, Terms,
     },
     rules::{
         admin::{
@@ -94,12 +94,12 @@ enum Decided<'a> {
     /// A call takes note of the claim before it is answered.
     Note(Note),
     /// R48: a worker runs the optional steps of a completed call.
-    Resume(&'a Arc<Head>),
+    Resume(&'a Arc<Head>, Supports),
 }
 
 /// Applies a claim.
 pub(crate) fn apply(state: &mut impl State, request: &Request<'_>, moment: Moment) -> Result<ClaimAnswer, Refusal> {
-    let (claim, options, now) = (&*request.claim, &request.options, moment.at);
+    let (claim, options, kind, now) = (&*request.claim, &request.options, &request.kind, moment.at);
     open_tenant(state, &claim.record.tenant)?;
     let policy = &effective(state, &claim.record);
     let mut head = load_for_update(state, &claim.record, now);
@@ -122,8 +122,8 @@ pub(crate) fn apply(state: &mut impl State, request: &Request<'_>, moment: Momen
                 head = state.load(&claim.record);
                 continue;
             }
-            Decided::Resume(head) => {
-                let progress = attempts::begin(state, &claim.record.tenant, head, options.call.supports, now);
+            Decided::Resume(head, supports) => {
+                let progress = attempts::begin(state, &claim.record.tenant, head, supports, now);
                 calls::edit(state, &claim.record, now, |function| {
                     (function.taken_at, function.progress) = (now, progress)
                 });
@@ -132,7 +132,7 @@ pub(crate) fn apply(state: &mut impl State, request: &Request<'_>, moment: Momen
                 return Ok(ClaimAnswer::New { head, repeated: true });
             }
             Decided::Adopt => {
-                options.step_of.iter().for_each(|of| steps::adopt(state, of, &claim.record, moment));
+                kind.step_of().iter().for_each(|of| steps::adopt(state, of, &claim.record, moment));
                 links::enlist(state, request, now);
                 head = state.load(&claim.record);
             }
@@ -142,21 +142,21 @@ pub(crate) fn apply(state: &mut impl State, request: &Request<'_>, moment: Momen
     revocation::check_none_missing(state)?;
     // R37: a request that is known to have acted may finish although it was cancelled.
     let bar = Bar::of(state, request, now).filter(|bar| *bar == Bar::Stopped || !matches!(change, Change::Recovery));
-    let gap = match &options.step_of {
+    let gap = match &kind.step_of() {
         _ if bar.is_some() => Some(revocation::gap(state, now)),
         Some(of) => steps::gap(state, of, &claim.record.tenant, head.as_deref(), now),
-        None if options.each.is_some() => items::gap(state, request, head.as_deref(), now),
+        None if kind.item().is_some() => items::gap(state, request, head.as_deref(), now),
         None => quarantine::gap_for(state, request, head.as_deref(), now),
     };
-    let is_read = options.step_of.is_some_and(|of| call_path::is_read(state, &of, request));
-    let gap = gap.filter(|_| !matches!(change, Change::Recovery) && !is_read && options.call.link.is_none());
+    let is_read = kind.step_of().is_some_and(|of| call_path::is_read(state, &of, request));
+    let gap = gap.filter(|_| !matches!(change, Change::Recovery) && !is_read && kind.link().is_none());
     if let Some(gap) = gap.filter(|_| bar.is_none()) {
         items::check_decided(state, request, gap, now)?;
     }
     let head = quota::admit(state, request, head, policy, moment)?;
     let old_tally = head.as_ref().map_or(Tally::None, |head| head.tally());
     let head = NewAttempt { request, policy, declared, change, moment }.store(state, head.as_ref(), gap)?;
-    match &options.step_of {
+    match &kind.step_of() {
         Some(of) if is_read => calls::enlist_read(state, of, &claim.record, now),
         Some(of) => steps::enlist(state, of, &claim.record, moment),
         None => {}
@@ -220,12 +220,12 @@ pub(crate) fn locate(
     own: Option<&Arc<Head>>,
     now: Time,
 ) -> (Name, Relation) {
-    let Request { claim, options, .. } = request;
+    let Request { claim, kind, .. } = request;
     let (name, relation) = names::locate(state, names, claim, own, now);
     if matches!(relation, Relation::Same | Relation::Duplicate) && names::is_foreign_step(state, request, name, now) {
         return (name, Relation::Conflict);
     }
-    let is_listed = || options.step_of.is_some_and(|of| steps::is_listed(state, &of, &claim.record, now));
+    let is_listed = || kind.step_of().is_some_and(|of| steps::is_listed(state, &of, &claim.record, now));
     (name, if relation == Relation::Conflict && is_listed() { Relation::Same } else { relation })
 }
 
@@ -256,7 +256,7 @@ fn by_precedence<'a>(
     now: Time,
     may_link: bool,
 ) -> Result<Decided<'a>, Refusal> {
-    let (claim, options) = (&*request.claim, &request.options);
+    let (claim, options, kind) = (&*request.claim, &request.options, &request.kind);
     if claim.not_after.is_some_and(|not_after| now > not_after) {
         return Err(Refusal::new(
             Code::Unavailable,
@@ -269,7 +269,7 @@ fn by_precedence<'a>(
         return Err(obstacle::moved());
     }
     items::check_claim(state, request, standing, now)?;
-    if let Some(of) = &options.step_of
+    if let Some(of) = &kind.step_of()
         && let Ok(running) = steps::running_request(state, of, &claim.record.tenant, now)
     {
         if let Some(new) = path::after_claim(state, of, request, &running.terms, now) {
@@ -277,8 +277,11 @@ fn by_precedence<'a>(
         }
         path::check_known(state, &running.terms, request, now)?;
     }
-    let resumed = head.filter(|head| head.terms.is_call() && options.runner == Some(Runner::Worker));
-    if options.runner == Some(Runner::Worker) && resumed.is_none() {
+    let resumed = match kind {
+        Kind::Resume(worker) => head.filter(|head| head.terms.is_call()).map(|call| (call, worker.supports)),
+        _ => None,
+    };
+    if matches!(kind, Kind::Resume(_)) && resumed.is_none() {
         // R49: the call has ended since it was listed, and its caller may have been told that nothing has happened.
         return Ok(too_old());
     }
@@ -287,7 +290,7 @@ fn by_precedence<'a>(
             return Ok(Decided::Link(grant));
         }
         (Relation::Enclosing, Some((head, _))) => {
-            check_enclosing(options, &head.terms)?;
+            check_enclosing(request, &head.terms)?;
             return Ok(Decided::Answer(ClaimAnswer::New { head: head.clone(), repeated: true }));
         }
         // R37. A cancellation doesn't know its key's request, so it can neither replay to this one nor call it another.
@@ -306,11 +309,11 @@ fn by_precedence<'a>(
             let since = standing.since().unwrap_or(now);
             return Ok(Decided::Answer(ClaimAnswer::Conflict { state: standing.word(), since }));
         }
-        (_, Some(_)) if options.step_of.is_some_and(|of| may_link && steps::must_adopt(state, &of, request, now)) => {
+        (_, Some(_)) if kind.step_of().is_some_and(|of| may_link && steps::must_adopt(state, &of, request, now)) => {
             return Ok(Decided::Adopt);
         }
         _ if let Some(note) = Note::of_call(request, standing) => return Ok(Decided::Note(note)),
-        _ if let Some(note) = resumed.and_then(|call| Note::of_worker(state, request, call, now)) => {
+        _ if let Some(note) = resumed.and_then(|(call, _)| Note::of_worker(state, request, call, now)) => {
             return Ok(Decided::Note(note));
         }
         _ => {}
@@ -360,15 +363,15 @@ fn by_precedence<'a>(
             }
         }
         Standing::Completed { head, done, .. }
-            if resumed.is_some() && !head.terms.is_supported_by(options.call.supports) =>
+            if resumed.is_some_and(|(_, supports)| !head.terms.is_supported_by(supports)) =>
         {
             let reason = Reason { tag: ReasonTag::Owner, text: None };
             let retry_after_ms = indeterminate_retry_after_ms(state, None, now);
             Decided::Answer(ClaimAnswer::Indeterminate { since: done.completed.at, reason, retry_after_ms })
         }
-        Standing::Completed { grant, .. } if let Some(head) = resumed => {
+        Standing::Completed { grant, .. } if let Some((head, supports)) = resumed => {
             match call_schedule::due_at(state, &claim.record, head, now) {
-                Some(at) if now >= at && !options.identities.read_only => Decided::Resume(head),
+                Some(at) if now >= at && !options.identities.read_only => Decided::Resume(head, supports),
                 _ => in_progress(state, grant, 0),
             }
         }
@@ -395,10 +398,8 @@ fn by_precedence<'a>(
         Standing::Absent { .. } if is_too_old(state, claim, policy, now) => too_old(),
         Standing::Absent { .. } => Decided::Change(Change::Fresh, declared()?),
     };
-    if let (Decided::Change(..), Some(of)) = (&decided, &options.step_of) {
-        steps::check_start(state, of, request, now)?;
-    }
     if let Decided::Change(..) = decided {
+        steps::check_start(state, request, now)?;
         items::check_start(state, request, standing, now)?;
     }
     Ok(decided)
@@ -411,8 +412,8 @@ fn has_steps(state: &impl State, head: &Head, now: Time) -> bool {
 }
 
 /// R17: the enclosing attempt's method decides what is repeated, so it must not be one that this claim rules out.
-fn check_enclosing(options: &ClaimOptions, terms: &Terms) -> Result<(), Refusal> {
-    if options.has_steps != terms.has_steps() {
+fn check_enclosing(Request { options, kind, .. }: &Request<'_>, terms: &Terms) -> Result<(), Refusal> {
+    if kind.has_steps() != terms.has_steps() {
         return Err(Refusal::invalid(
             "a request with steps must be claimed in one place only; leave this route out of the proxy or the \
                  other middleware",
@@ -485,8 +486,8 @@ pub(crate) fn store_inferred(
     service: Option<String>,
     moment: Moment,
 ) -> Result<(), Refusal> {
-    let options = ClaimOptions { on_failure: Some(OnFailure::Retry), has_steps: true, service, ..Default::default() };
-    let (request, policy) = (&Request::new(claim.clone(), options), &effective(state, &claim.record));
+    let options = ClaimOptions { on_failure: Some(OnFailure::Retry), service, ..Default::default() };
+    let (request, policy) = (&Request::new(claim.clone(), options, Kind::Unqueued), &effective(state, &claim.record));
     let declared = Declared::of(state, request, claim.record.operation, policy)?;
     let gap = Gap::of(state).unwrap_or(Gap { start: Some(moment.at), end: moment.at, new_after: None });
     NewAttempt { request, policy, declared, change: Change::Fresh, moment }.store(state, old, Some(gap))?;
@@ -518,8 +519,8 @@ impl NewAttempt<'_> {
                 Terms { check: checks::of_attempt(state, self.request, None, now), ..self.first_terms(state) }.into()
             }
         };
-        if !self.request.options.wakes.is_empty() {
-            new.terms.edit(|terms| wait_events::add_wakes(terms, &self.request.options.wakes));
+        if let Some(call) = self.request.kind.call() {
+            new.terms.edit(|terms| wait_events::add_wakes(terms, &call.wakes));
         }
         // R29: running a job again doesn't tell what a lost attempt has done under another key.
         if let Some(head) = taken_over.filter(|_| new.terms.role() == Role::Key)
@@ -544,7 +545,7 @@ impl NewAttempt<'_> {
     /// `before` is the grant that it takes over, and `acted` is the same if that may have had an effect.
     fn grant(&self, state: &impl State, before: Option<&Grant>, acted: Option<&Grant>, is_inferred: bool) -> Grant {
         let Self { request, policy, declared, moment, .. } = *self;
-        let (claim, options) = (&*request.claim, &request.options);
+        let (claim, options, kind) = (&*request.claim, &request.options, &request.kind);
         let lease_ms =
             declared.map_or_else(|| policy::lease_ms(state, policy, claim.lease_ms), |declared| declared.lease_ms);
         // R16: a further attempt is never staged, because a staged claim frees its key when its lease lapses.
@@ -572,7 +573,7 @@ impl NewAttempt<'_> {
             evidence_s_wanted: claim.evidence_s,
             replay_s: replay_s.max(promised_replay_s),
             evidence_s: evidence_s.max(promised_evidence_s),
-            begun: (!(claim.staged || options.has_steps) || options.runner.is_some() || recovered.is_some())
+            begun: (!(claim.staged || kind.has_steps()) || kind.call().is_some() || recovered.is_some())
                 .then_some(moment),
             begun_before: acted.is_some(),
             checkpoint: before.filter(|_| !planted!(CheckpointLost)).and_then(|grant| grant.checkpoint.clone()),
@@ -583,11 +584,11 @@ impl NewAttempt<'_> {
     /// The terms of a record in which nothing has acted yet.
     fn first_terms(&self, state: &impl State) -> Terms {
         let globals = state.globals();
-        let (Request { claim, options, .. }, declared) = (self.request, self.declared);
-        let progress = || Progress {
+        let (Request { claim, options, kind, .. }, declared) = (self.request, self.declared);
+        let progress = |call: &CallClaim| Progress {
             attempt: Feature::CallProgress.is_on(globals).then_some(Attempt::Unreported),
-            supports: options.call.supports,
-            origin: options.call.origin.clone(),
+            supports: call.supports,
+            origin: call.origin.clone(),
             ..Progress::default()
         };
         Terms {
@@ -597,14 +598,15 @@ impl NewAttempt<'_> {
             owner: options.identities.owner_of(Name::of(&claim.record)),
             has_other_names: options.identities.has_other_names() && Feature::OtherNames.is_on(globals),
             has_own_window: declared.is_some_and(|it| it.has_own_window) && Feature::StrictRepeats.is_on(globals),
-            steps: options.has_steps.then(Steps::default),
-            step_of: options.step_of.map(|of| of.request),
+            steps: kind.has_steps().then(Steps::default),
+            step_of: kind.step_of().map(|of| of.request),
             search: options.search.clone(),
             each: items::first_terms(state, self.request, self.moment),
-            function: options
-                .runner
+            function: kind
+                .runner()
+                .zip(kind.call())
                 .filter(|_| declared.is_some())
-                .map(|runner| Function { progress: progress(), ..Function::new(runner, self.moment) }),
+                .map(|(runner, call)| Function { progress: progress(call), ..Function::new(runner, self.moment) }),
             ..Terms::default()
         }
     }

@@ -65,7 +65,7 @@ pub(crate) fn apply(
     report: &LostReport,
     moment: Moment,
 ) -> Result<Answer, Refusal> {
-    let (Request { claim, options, .. }, now) = (request, moment.at);
+    let (Request { claim, options, kind, .. }, now) = (request, moment.at);
     open_tenant(state, &claim.record.tenant)?;
     let head = load_for_update(state, &claim.record, now);
     let (holder, relation) = locate(state, request, head.as_ref(), now);
@@ -88,7 +88,7 @@ pub(crate) fn apply(
     }
     // R48: an optional step may have been left open, and only another attempt can list it again.
     let may_lack_steps =
-        options.runner.is_some() && report.fence.0 < loss(state).floor.0 && Feature::LostCalls.is_on(state.globals());
+        kind.call().is_some() && report.fence.0 < loss(state).floor.0 && Feature::LostCalls.is_on(state.globals());
     let head = match (&head, standing.present().filter(|_| relation != Relation::Conflict && !is_overruled)) {
         (Some(head), Some((_, grant))) => {
             names::reserve(state, &options.identities, claim, Some(head), grant, moment);
@@ -99,7 +99,7 @@ pub(crate) fn apply(
         }
         // R41: the refusal is not recorded, but it shows that the key was used.
         _ if report.is_refusal
-            && options.has_steps
+            && kind.has_steps()
             && request_outcome::may_precede_lost_attempt(state, report.fence) =>
         {
             if standing.present().is_none() {
@@ -123,7 +123,7 @@ pub(crate) fn apply(
         checks::note_lost_success(state, &claim.record, fence, now);
     }
     let head = head.ok_or_else(stale)?;
-    if let Some(of) = options.step_of.filter(|_| lost.is_some() && head.version == moment.position) {
+    if let Some(of) = kind.step_of().filter(|_| lost.is_some() && head.version == moment.position) {
         late_step::attach(state, (&claim.record, fence), &of, lost.as_ref(), moment)?;
     }
     if !options.search.is_empty() {

@@ -32,7 +32,7 @@ impl Declared {
     /// None if neither the claim nor the operation's policy declares a method.
     pub(crate) fn of(
         state: &impl State,
-        Request { claim, options, .. }: &Request<'_>,
+        Request { claim, options, kind, .. }: &Request<'_>,
         operation: KeyedHash,
         policy: &Effective,
     ) -> Result<Option<Self>, Refusal> {
@@ -47,7 +47,7 @@ impl Declared {
         let (Some(on_failure), Some(formed)) = (on_failure, &state.globals().formed) else { return Ok(None) };
         // A request waits for its step, so that step's lease is short too.
         let may_overlap = matches!(on_failure, OnFailure::Resend | OnFailure::Receipt);
-        let is_short = may_overlap || options.has_steps || options.step_of.is_some();
+        let is_short = may_overlap || kind.has_steps() || kind.step().is_some();
         let wanted = claim.lease_ms.filter(|ms| *ms > 0).unwrap_or_else(|| default_lease_ms(state, policy, is_short));
         let lease_ms = policy.lease_ms(Some(wanted), &formed.limits);
         let resend_for_s = match on_failure {
@@ -55,7 +55,7 @@ impl Declared {
             _ => 0,
         };
         let (from_policy, has_own_window) = (options.on_failure.is_none(), options.resend_for_s.is_some());
-        Ok(Some(Self { on_failure, resend_for_s, lease_ms, from_policy, has_own_window, has_steps: options.has_steps }))
+        Ok(Some(Self { on_failure, resend_for_s, lease_ms, from_policy, has_own_window, has_steps: kind.has_steps() }))
     }
 
     /// The recovery state of a first attempt.

@@ -81,7 +81,7 @@ pub(crate) fn locate(
 /// request, so any user who sends its key to an operation with its name would match it. A plain claim without a user may
 /// be the same step in older code.
 pub(crate) fn is_foreign_step(state: &impl State, request: &Request<'_>, name: Name, now: Time) -> bool {
-    let options = &request.options;
+    let Request { options, kind, .. } = request;
     let has_user = || options.identities.all.iter().any(|one| matches!(one.owner, NameOwner::User(_)));
     // A record stops being a step when its result is deleted.
     let is_step = |head: Arc<Head>| {
@@ -89,8 +89,8 @@ pub(crate) fn is_foreign_step(state: &impl State, request: &Request<'_>, name: N
             matches!(&head.stored, Stored::Completed(_, done) if done.forgotten.is_some() || now >= done.replay_until);
         head.terms.role() == Role::Step && !is_over
     };
-    options.step_of.is_none()
-        && (options.has_steps || has_user())
+    kind.step().is_none()
+        && (kind.has_steps() || has_user())
         && Feature::StepsApart.is_on(state.globals())
         && !planted!(StepTakenForRequest)
         && state.load(&name.within(&request.claim.record.tenant)).is_some_and(is_step)

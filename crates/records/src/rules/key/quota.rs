@@ -30,7 +30,7 @@ pub(crate) fn admit(
     if !absent {
         return Ok(head);
     }
-    let (Request { claim, options, .. }, mut head) = (request, head);
+    let (Request { claim, options, kind, .. }, mut head) = (request, head);
     let levels = [(policy.tenant, None), (policy.operation, Some(claim.record.operation))];
     if is_over_records(state, claim, head.as_deref(), &levels) {
         sweep::sweep(state, moment.position, moment.at);
@@ -40,7 +40,7 @@ pub(crate) fn admit(
         }
     }
     // R61. The total is at hand, so that only a large store reads another counter.
-    if options.runner.is_some()
+    if kind.call().is_some()
         && state.globals().total.records >= WAITING_CALLS_MAX
         && queue::waiting_calls(state, &claim.record.tenant) >= WAITING_CALLS_MAX
     {
@@ -53,8 +53,7 @@ pub(crate) fn admit(
         }
         let counters = state.counters(&claim.record.tenant, level);
         // A backlog of requests can only shrink if their steps run.
-        let is_step =
-            || (options.step_of.is_some() || options.each.is_some()) && Feature::Functions.is_on(state.globals());
+        let is_step = || (kind.step().is_some() || kind.item().is_some()) && Feature::Functions.is_on(state.globals());
         if quotas.indeterminate_max.is_some_and(|max| counters.indeterminate >= max) && !is_step() {
             return Err(over_quota("indeterminate_max"));
         }

@@ -31,9 +31,9 @@ use semel_core::{
 use super::{in_flight::last_sent, method::Declared, names, read};
 use crate::{
     data::{
-        ATTEMPTS_MAX_DEFAULT, EachClaim, Effective, Ending, FAILURES_WITHOUT_BACKOFF, Feature, Grant, Head, Held,
-        LapseRule, Name, OnFailure, ReasonTag, RecordRef, Recovery, RecoveryPolicy, Request, Role, Runner, Standing,
-        Steps, Supports, Terms, Turn, WHILE_OPEN,
+        ATTEMPTS_MAX_DEFAULT, Effective, Ending, FAILURES_WITHOUT_BACKOFF, Feature, Grant, Head, Held, Kind, LapseRule,
+        Name, OnFailure, ReasonTag, RecordRef, Recovery, RecoveryPolicy, Request, Role, Runner, Standing, Steps,
+        Supports, Terms, Turn, WHILE_OPEN,
     },
     rules::{
         admin::{
@@ -97,17 +97,17 @@ pub(crate) struct Sender<'a> {
 impl<'a> Sender<'a> {
     /// The sender of a claim. `policy` is that of the addressed record.
     pub(crate) fn of_claim(state: &impl State, request: &'a Request<'_>, policy: &Effective) -> Result<Self, Refusal> {
-        let Request { claim, options, .. } = request;
+        let Request { claim, options, kind, .. } = request;
         let mut sender = Self {
             record: &claim.record,
             declared: Declared::of(state, request, claim.record.operation, policy)?,
             may_retake: !options.never_retake,
             service: options.service.as_deref(),
             operation: None,
-            runner: options.runner,
-            supports: options.call.supports,
+            runner: kind.runner(),
+            supports: kind.call().map_or_default(|call| call.supports),
             has_check: steps::settles_after_ms(state, request).is_some(),
-            has_items: options.each == Some(EachClaim::Step),
+            has_items: matches!(kind, Kind::Each(_)),
             has_other_names: names::may_run_elsewhere(state, &options.identities, &claim.record),
         };
         let own = options.identities.first(&claim.record).operation;

@@ -13,19 +13,21 @@
 
 use super::{backup_calls, losses::loss, marks::Mark};
 use crate::{
-    data::{Feature, Function, Moment, OnFailure, RecordRef, Request, Reread, Terms},
+    data::{Feature, Function, Kind, Moment, OnFailure, RecordRef, Request, Reread, Terms},
     rules::state::State,
 };
 
 /// Takes note of a step that is being granted or held.
 pub(crate) fn note_step(state: &mut impl State, step: &Request<'_>, is_read: bool, moment: Moment) {
     let (options, tenant) = (&step.options, &step.claim.record.tenant);
-    let Some(of) = options.step_of.filter(|of| !of.is_optional) else { return };
-    let holds_its_call = match &options.call.link {
-        Some(link) => link.call.is_some_and(|inner| Mark::HeldHalfway.is_set(state, &inner.within(tenant), moment.at)),
-        None => {
+    let Some(of) = step.kind.step_of().filter(|of| !of.is_optional) else { return };
+    let holds_its_call = match &step.kind {
+        Kind::Link(_, link) => {
+            link.call.is_some_and(|inner| Mark::HeldHalfway.is_set(state, &inner.within(tenant), moment.at))
+        }
+        kind => {
             let is_once = options.on_failure.is_none_or(|method| method == OnFailure::Hold);
-            is_read || (is_once && options.call.settles_after_ms.is_none())
+            is_read || (is_once && !matches!(kind, Kind::Step(_, Some(_))))
         }
     };
     let call = of.request.within(tenant);

@@ -69,7 +69,7 @@ impl Bar {
     /// R70: the bar that a claim meets.
     pub(crate) fn of(state: &impl State, request: &Request<'_>, now: Time) -> Option<Self> {
         let until = Some(loss(state).revocations.barred_until).filter(|until| *until > Time(0))?;
-        if now >= until.plus_ms(state.globals().stops.since(Time(0))) || request.options.step_of.is_some() {
+        if now >= until.plus_ms(state.globals().stops.since(Time(0))) || request.kind.step().is_some() {
             return None;
         }
         let (own, all) = (&request.claim.record, &request.options.identities.all);
@@ -79,7 +79,7 @@ impl Bar {
         let applies = |bar: &Self| {
             names().any(|(name, is_shared)| !(is_shared && *bar == Self::Reserved) && bar.is_set(state, &name, now))
         };
-        let stopped = request.options.runner.map(|_| Self::Stopped).filter(|_| !planted!(LostStopIgnored));
+        let stopped = request.kind.call().map(|_| Self::Stopped).filter(|_| !planted!(LostStopIgnored));
         let cancelled = [Self::Cancelled, Self::Reserved].into_iter().filter(|_| !planted!(LostCancellationIgnored));
         stopped.into_iter().chain(cancelled).find(applies)
     }

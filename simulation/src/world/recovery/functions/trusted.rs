@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, collections::BTreeSet};
 
-use semel_records::data::{Answer, Applied, Command, EachClaim, OnFailure, OwnerAction, RecordRef, Request};
+use semel_records::data::{Answer, Applied, Command, Kind, OnFailure, OwnerAction, RecordRef, Request};
 
 use super::{Case, Functions};
 use crate::{
@@ -55,7 +55,7 @@ impl Statement {
             if applied.index.0 > backup {
                 return applied.index.0 < first && going_on(command, applied).is_some_and(|call| calls.contains(&call));
             }
-            let call = command.request().filter(|request| request.options.runner.is_some());
+            let call = command.request().filter(|request| request.kind.call().is_some());
             calls.extend(call.map(|call| call.claim.record.clone()));
             false
         })
@@ -70,7 +70,7 @@ impl Statement {
         }
         let is_own = |fence: u64| call.journals.iter().any(|journal| journal.granted_at == fence);
         !self.any_command(|command, _| {
-            matches!(command, Command::LateReport(step, _) if step.options.step_of.is_some_and(|of| is_own(of.fence.0)))
+            matches!(command, Command::LateReport(step, _) if step.kind.step_of().is_some_and(|of| is_own(of.fence.0)))
         })
     }
 
@@ -82,9 +82,10 @@ impl Statement {
 
 /// The step of an item, or the call of a step with items.
 fn owner_of(claim: &Request<'_>) -> Option<RecordRef> {
-    let name = match claim.options.each?.step() {
-        Some((step, _)) => step,
-        None => claim.options.step_of?.request,
+    let name = match claim.kind {
+        Kind::Item(item) => item.step,
+        Kind::Each(step) => step.of.request,
+        _ => return None,
     };
     Some(name.within(&claim.claim.record.tenant))
 }
@@ -92,12 +93,10 @@ fn owner_of(claim: &Request<'_>) -> Option<RecordRef> {
 /// The request for which a command contradicts the statement. Freeing a key is not part of it, and neither is a read.
 fn going_on(command: &Command<'_>, applied: &Applied) -> Option<RecordRef> {
     match (command, applied.answer.as_ref().ok()?) {
-        (Command::Claim(item), _) if item.options.each.and_then(EachClaim::step).is_some() => {
-            granted(applied).map(|_| item.claim.record.clone())
-        }
+        (Command::Claim(item), _) if item.kind.item().is_some() => granted(applied).map(|_| item.claim.record.clone()),
         (Command::Claim(step), Answer::Claim(_)) => {
-            let of = step.options.step_of.filter(|_| granted(applied).is_some())?;
-            let is_read = step.options.on_failure == Some(OnFailure::Retry) && step.options.call.link.is_none();
+            let of = step.kind.step_of().filter(|_| granted(applied).is_some())?;
+            let is_read = step.options.on_failure == Some(OnFailure::Retry) && step.kind.link().is_none();
             (!is_read).then(|| of.request.within(&step.claim.record.tenant))
         }
         (Command::Owner(owner, _), _) if matches!(owner.action, OwnerAction::Begin(_) | OwnerAction::Complete(_)) => {

@@ -106,7 +106,7 @@ fn a_kept_request_is_encrypted_with_the_current_key_and_follows_a_rotation() {
         let Command::Claim(claim) = logged.command() else { unreachable!() };
         let request = Some(field(key_id, 20, 90));
         let options = ClaimOptions { on_failure: Some(OnFailure::Retry), request, ..Default::default() };
-        Logged::from(Command::Claim(data::Request::new(claim.claim.into_owned(), options)))
+        Logged::from(Command::Claim(data::Request::new(claim.claim.into_owned(), options, data::Kind::Key)))
     };
     let mut world = World::new();
     world.ask(init()).unwrap();
