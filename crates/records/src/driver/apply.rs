@@ -17,9 +17,9 @@ use crate::{
     rules::{
         State,
         admin::{clocks, closing, cluster, policy, rekey, reseal, sealing, stops, tenant, token},
-        call::{call_schedule, correction, items, links, optional, reads, replays, steer, wait_events},
+        call::{call_schedule, correction, items, links, optional, reads, replays, reports, steer, wait_events},
         index::sweep,
-        key::{cancel, claim, forget, late_report, owner, reconcile},
+        key::{cancel, claim, forget, late_report, reconcile},
         restore::{self, revocation},
     },
 };
@@ -81,7 +81,7 @@ fn run(
         Command::Cancel(request, by) => cancel::apply(state, request, by, moment),
         Command::LateReport(request, report) => late_report::apply(state, request, report, moment),
         Command::Owner(command, Some(OwnerOption::Reached(steps))) => replays::apply(state, command, steps, now),
-        Command::Owner(command, option) => owner::apply(state, command, option.as_ref(), moment),
+        Command::Owner(command, option) => reports::apply(state, command, option.as_ref(), moment),
         Command::Investigate(command, options) => reconcile::investigate(state, command, options, moment),
         Command::Resolve(command, options, labels) => {
             reconcile::resolve(state, command, options, labels.as_ref(), moment)

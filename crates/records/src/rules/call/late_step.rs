@@ -18,7 +18,7 @@ use crate::{
             change::{amend, change},
             reservation,
         },
-        key::{cancel, claim, read},
+        key::{attempt, cancel, read},
         restore::{
             backup_calls,
             losses::{loss, note_lost_attempt},
@@ -47,7 +47,7 @@ pub(crate) fn attach(
             if record != named {
                 reservation::store(state, &record, Some(&head), vec![Holder::unbound(of.request)], now, moment);
             }
-            claim::store_inferred(state, claim, old.as_ref(), service, moment)?;
+            attempt::store_inferred(state, claim, old.as_ref(), service, moment)?;
         } else {
             cancel::reopen(state, &record, &head, fence, moment);
             amend(state, &record, now, |head| {
@@ -59,7 +59,7 @@ pub(crate) fn attach(
         }
     } else if let Standing::Absent { trace } = Standing::of(old.as_deref(), now, state.globals()) {
         match (trace.and_then(|head| head.before_verdict(moment)).filter(|head| head.terms.has_steps()), lost) {
-            (_, Some(claim)) => claim::store_inferred(state, claim, old.as_ref(), service, moment)?,
+            (_, Some(claim)) => attempt::store_inferred(state, claim, old.as_ref(), service, moment)?,
             (Some(head), None) => drop(change(state, &named, old.as_ref(), Some(head), now)),
             (None, None) => {}
         }

@@ -19,7 +19,7 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 
-use super::{attempts, call_path, calls, path, reach, steps};
+use super::{attempts, call_path, calls, path, reach, reports, steps};
 use crate::{
     data::{
         Answer, ClaimAnswer, Delay, Feature, Function, Head, Moment, Name, OwnerAction, OwnerCommand, OwnerOption,
@@ -28,7 +28,7 @@ use crate::{
     rules::{
         admin::policy::effective,
         index::change::change,
-        key::{claim, completion::Completion, owner, read},
+        key::{claim, completion::Completion, read},
         state::State,
     },
 };
@@ -133,7 +133,7 @@ pub(crate) fn wait(
         let grant = head.grant().ok_or_else(must_be_claimed)?;
         let (fence, actor) = (grant.fence(), grant.actor.clone());
         let release = OwnerCommand { record: record.clone(), fence, action: OwnerAction::Release(None), actor };
-        owner::apply(state, &release, Some(&OwnerOption::Delayed(Delay { ms, is_wait: true }, false)), moment)
+        reports::apply(state, &release, Some(&OwnerOption::Delayed(Delay { ms, is_wait: true }, false)), moment)
     });
     if answer.is_err() {
         // Otherwise the call's own report, which follows, would make it wait for nothing.

@@ -15,54 +15,16 @@
 
 use semel_core::{id::Time, planted, refusal::Refusal};
 
-use super::{attempts, reach, waits};
+use super::waits;
 use crate::{
-    data::{
-        Answer, Attempt, Delay, Delayed, Moment, Name, RecordRef, Reread, Sealed, SearchTerm, Stored, Terms,
-        WAIT_MS_MAX, WAKE_TERMS_MAX, WHILE_OPEN,
-    },
+    data::{Answer, Attempt, RecordRef, Reread, Sealed, SearchTerm, Stored, Terms, WAKE_TERMS_MAX},
     rules::{
         admin::tenant::open_tenant,
         index::change::{amend, amend_progress},
-        key::repeat,
         restore::lost_items,
         state::State,
     },
 };
-
-/// Takes note that a step of this call has just ended its attempt with a delay. For a read without a record, the call
-/// reports the pause, and stands for the step.
-pub(crate) fn note_delay(state: &mut impl State, call: &RecordRef, step: &RecordRef, delay: Delay, moment: Moment) {
-    let (name, now) = (Name::of(step), moment.at);
-    let Some(head) = state.load(call).filter(|head| step == call || reach::is_known(&head.terms, name)) else { return };
-    let Some(mut progress) = head.terms.progress().cloned() else { return };
-    progress.count_results(attempts::results(state, &call.tenant, &head.terms, now));
-    let (waits, mut until) = (&mut progress.waits, now.plus_ms(delay.ms.into()));
-    if delay.is_wait && waits_for_inner_call(&head.terms, name) {
-        until = WHILE_OPEN;
-    } else if delay.is_wait {
-        let limit = waits.since.get_or_insert(now).plus_ms(WAIT_MS_MAX.into());
-        (until, waits.is_overdue) = (until.min(limit), now >= limit);
-    }
-    waits.delayed.retain(|one| one.step != name);
-    waits.delayed.push(Delayed { step: name, reported: moment.position, until, is_wait: delay.is_wait });
-    progress.needs_later |= delay.is_wait;
-    // R81: a freed key would forget the pause.
-    let is_optional = head.terms.started().iter().any(|one| one.is_optional && one.name == name);
-    progress.is_promised |= !is_optional && waits::is_binding(state, delay);
-    let runs_again = state.load(step).and_then(|head| repeat::next_attempt(state, step, &head, now)?.ok()).is_some();
-    if delay.is_wait && runs_again && !progress.waits.is_overdue {
-        amend(state, step, now, |head| head.terms.edit(|terms| terms.waits_until = Some(until)));
-    }
-    amend_progress(state, call, now, |stored| *stored = progress);
-}
-
-/// Whether a step is a link that the store can follow, or is around such a link that waits.
-fn waits_for_inner_call(call: &Terms, step: Name) -> bool {
-    let is_waiting = |link: Name| call.progress().is_some_and(|it| it.waits.waiting().any(|one| one.step == link));
-    let mut followed = call.links().iter().filter(|(_, link)| link.call.is_some());
-    followed.any(|(name, link)| *name == step || (link.inside == Some(step) && is_waiting(*name)))
-}
 
 /// Takes note that the attempt at a call has just ended with a wait.
 pub(crate) fn note_wait(state: &mut impl State, call: &RecordRef, data: Option<&Sealed>, now: Time) {

@@ -24,7 +24,7 @@ use semel_core::{
 };
 
 use super::{
-    claim,
+    attempt, claim,
     completion::Completion,
     details,
     names::{self, Relation},
@@ -103,19 +103,19 @@ pub(crate) fn apply(
             && request_outcome::may_precede_lost_attempt(state, report.fence) =>
         {
             if standing.present().is_none() {
-                claim::store_inferred(state, claim, head.as_ref(), options.service.clone(), moment)?;
+                attempt::store_inferred(state, claim, head.as_ref(), options.service.clone(), moment)?;
             }
             return Err(stale());
         }
         _ if may_lack_steps => {
-            claim::store_inferred(state, claim, head.as_ref(), options.service.clone(), moment)?;
+            attempt::store_inferred(state, claim, head.as_ref(), options.service.clone(), moment)?;
             let stored = state.load(&claim.record);
             if let Some(grant) = stored.as_ref().and_then(|head| head.grant()) {
                 names::reserve(state, &options.identities, claim, stored.as_ref(), grant, moment);
             }
             return Err(stale());
         }
-        _ => claim::store_lost(state, request, head.as_ref(), moment)?,
+        _ => attempt::store_lost(state, request, head.as_ref(), moment)?,
     };
     let LostReport { fence, ref outcome, is_refusal, request: ref lost } = *report;
     let head = Report { record: &claim.record, fence, outcome, is_refusal, moment }.accept(state, &head)?;

@@ -7,6 +7,7 @@
 //! | `completion`, `details` | Recording an outcome |
 //! | `read`, `timeline` | Reads |
 
+pub(super) mod attempt;
 pub mod cancel;
 pub mod claim;
 pub(super) mod completion;

@@ -20,21 +20,20 @@ use super::{cancel, completion::Completion, details, late_report::Report, quota:
 use crate::{
     codec::size,
     data::{
-        Answer, AuditKind, CallEnding, Delay, Effective, Ending, Feature, Grant, Head, Indeterminate, Moment,
-        OnFailure, OutcomeDetails, OwnerAction, OwnerCommand, OwnerOption, Point, ProposedOutcome, ProposedPoint,
-        ReasonTag, RecordRef, Recovery, Role, Row, RowKind, Sealed, Standing, StateWord, Steps, Stored,
+        Answer, AuditKind, Delay, Effective, Ending, Feature, Grant, Head, Indeterminate, Moment, OnFailure,
+        OutcomeDetails, OwnerAction, OwnerCommand, OwnerOption, Point, ProposedOutcome, ProposedPoint, ReasonTag,
+        RecordRef, Recovery, Role, Row, RowKind, Sealed, Standing, StateWord, Steps, Stored,
     },
     rules::{
         admin::{
             audit,
             policy::{self, effective},
-            tenant::open_tenant,
         },
         answers::{absent, changed, stale, wrong_state},
         call::{
-            attempts, call_path, calls,
+            call_path, calls,
             checks::{self, Finding},
-            correction, items, order, person, released, steps, wait_events, waits,
+            correction, items, released, steps, wait_events, waits,
         },
         index::{
             change::{change, load_for_update},
@@ -46,63 +45,12 @@ use crate::{
     },
 };
 
-/// Applies an owner's command.
-pub(crate) fn apply(
-    state: &mut impl State,
-    command: &OwnerCommand,
-    option: Option<&OwnerOption>,
-    moment: Moment,
-) -> Result<Answer, Refusal> {
-    open_tenant(state, &command.record.tenant)?;
-    let (record, now) = (&command.record, moment.at);
-    let details = if let Some(OwnerOption::Details(details)) = option { Some(details) } else { None };
-    if let (OwnerAction::Renew(_), Some(added)) = (&command.action, details) {
-        let answer = run(state, command, option, &mut None, moment)?;
-        details::set_labels(state, record, added.labels.as_ref(), &added.search, now);
-        wait_events::note_labels(state, record, &added.wakes, now);
-        return Ok(answer);
-    }
-    if !is_failure(&command.action) {
-        return details::with_outcome(state, record, details, now, |state, details| {
-            run(state, command, option, details, moment)
-        });
-    }
-    // A release may free a step, which then no longer names its call.
-    let call = state.load(record).and_then(|head| Some(head.terms.step_of?.within(&record.tenant)));
-    let answer = run(state, command, option, &mut None, moment);
-    request_path::note_error(state, record, command.fence, now);
-    if answer.is_err() {
-        attempts::note_late_end(state, record, command.fence, now);
-        return answer;
-    }
-    order::note_failure(state, record, moment);
-    attempts::note_end(state, record, option.and_then(OwnerOption::call_ending), now);
-    // A repeated report must not start its delay anew.
-    if state.load(record).is_some_and(|head| head.version == moment.position) {
-        match (option, call) {
-            (Some(OwnerOption::Delayed(delay, _)), Some(call)) => {
-                wait_events::note_delay(state, &call, record, *delay, moment)
-            }
-            (Some(OwnerOption::Delayed(delay, _)), None) if waits::is_binding(state, *delay) => {
-                wait_events::note_delay(state, record, record, *delay, moment)
-            }
-            (Some(OwnerOption::NeedsPerson), Some(call)) => person::note_question(state, &call, record, now),
-            (Some(OwnerOption::NeedsPerson), None) => items::note_question(state, record, now),
-            (Some(OwnerOption::Delayed(Delay { is_wait: true, .. }, _)), None) => items::note_wait(state, record, now),
-            (Some(OwnerOption::CallEnded(CallEnding::Wait, data)), _) => {
-                wait_events::note_wait(state, record, data.as_ref(), now)
-            }
-            _ => {}
-        }
-    }
-    answer
-}
-
-fn is_failure(action: &OwnerAction) -> bool {
+pub(crate) fn is_failure(action: &OwnerAction) -> bool {
     matches!(action, OwnerAction::Release(_) | OwnerAction::Suspend(_) | OwnerAction::SuspendInFlight(_))
 }
 
-fn run(
+/// Applies an owner's command to its record.
+pub(crate) fn run(
     state: &mut impl State,
     command: &OwnerCommand,
     option: Option<&OwnerOption>,
