@@ -13,13 +13,14 @@ use semel_core::{
 
 use crate::{
     codec::Entry,
-    data::{Answer, Applied, Command, Kind, Moment, OwnerOption},
+    data::{Answer, Applied, Command, Moment, OwnerOption},
     rules::{
         State,
         admin::{clocks, closing, cluster, policy, rekey, reseal, sealing, stops, tenant, token},
-        call::{call_schedule, correction, items, links, optional, reads, replays, reports, steer, wait_events},
+        call::{call_schedule, correction, items, optional, replays, reports, steer, wait_events},
+        claim,
         index::sweep,
-        key::{cancel, claim, forget, late_report, reconcile},
+        key::{cancel, forget, late_report, reconcile},
         restore::{self, revocation},
     },
 };
@@ -69,15 +70,7 @@ fn run(
         token::judge(state, id, now)?;
     }
     match command {
-        Command::Claim(read) if let Kind::ReadResult(step, result, is_refusal) = &read.kind => {
-            reads::apply(state, read, &step.of, result, *is_refusal, moment).map(Answer::Claim)
-        }
-        Command::Claim(read) if let Kind::ReadWait(step, ms) = read.kind => {
-            reads::wait(state, read, &step.of, ms, moment)
-        }
-        Command::Claim(request) => {
-            claim::apply(state, request, moment).inspect(|_| links::follow_name(state, request, now)).map(Answer::Claim)
-        }
+        Command::Claim(request) => claim::apply(state, request, moment),
         Command::Cancel(request, by) => cancel::apply(state, request, by, moment),
         Command::LateReport(request, report) => late_report::apply(state, request, report, moment),
         Command::Owner(command, Some(OwnerOption::Reached(steps))) => replays::apply(state, command, steps, now),

@@ -6,7 +6,9 @@ use semel_core::{
 };
 
 use super::state::State;
-use crate::data::{Changed, Head, Phase, Standing, StateWord};
+use crate::data::{
+    Changed, Claim, ClaimAnswer, Completed, Head, Indeterminate, Phase, Reason, ReasonTag, Replay, Standing, StateWord,
+};
 
 /// The one body of `forbidden`: no reason in it.
 pub(super) fn forbidden() -> Refusal {
@@ -45,4 +47,31 @@ pub(super) fn changed(head: Option<&Head>, now: Time, state: &impl State) -> Cha
 /// The answer of a command that left nothing.
 pub(super) fn absent() -> Changed {
     Changed { state: StateWord::Absent, phase: None, lease_ms: None, lease_deadline: None, version: None }
+}
+
+/// The answer that brings a recorded outcome.
+pub(crate) fn replay(state: &impl State, claim: &Claim, head: &Head, done: &Completed) -> Result<ClaimAnswer, Refusal> {
+    let outcome =
+        done.outcome.clone().ok_or_else(|| Refusal::new(Code::Internal, "the recorded outcome is missing"))?;
+    let body = if head.has_body() { state.body(&claim.record) } else { None };
+    Ok(ClaimAnswer::Completed(Box::new(Replay { outcome, body, completed_at: done.completed.at })))
+}
+
+/// The answer to a claim of a record whose outcome is unknown.
+pub(crate) fn indeterminate(
+    state: &impl State,
+    since: Time,
+    tag: ReasonTag,
+    stored: Option<&Indeterminate>,
+    now: Time,
+) -> ClaimAnswer {
+    let retry_after_ms = match (&state.globals().formed, stored.and_then(|stored| stored.check_again_at)) {
+        (None, _) => 0,
+        (Some(formed), None) => formed.limits.retry_after_ms_indeterminate.into(),
+        (Some(formed), Some(at)) => {
+            at.since_ms(now).clamp(formed.limits.retry_after_ms_min.into(), formed.limits.retry_after_ms_max.into())
+        }
+    };
+    let reason = Reason { tag, text: stored.and_then(|stored| stored.reason.clone()) };
+    ClaimAnswer::Indeterminate { since, reason, retry_after_ms }
 }

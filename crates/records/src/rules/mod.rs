@@ -14,6 +14,7 @@
 pub mod admin;
 mod answers;
 pub mod call;
+pub mod claim;
 pub mod index;
 pub mod key;
 mod obstacle;

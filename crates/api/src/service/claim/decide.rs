@@ -10,7 +10,7 @@ use semel_core::{
 };
 use semel_records::{
     data::{self, Answer, Applied},
-    rules::{State, key::claim::Decision},
+    rules::{State, claim::Decision},
 };
 use tokio::time::{Instant, sleep};
 

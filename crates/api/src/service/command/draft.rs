@@ -14,9 +14,9 @@ use semel_records::{
     },
     rules::{
         State,
+        claim::{self, Decision},
         key::{
             cancel::{self, Fate},
-            claim::{self, Decision},
             late_report,
         },
     },

@@ -93,9 +93,6 @@ pub(crate) fn keep_for_older_links(state: &mut impl State, tenant: &Tenant, call
 
 /// R67: a call's claim may show that the name which its links know stands for a record under another one.
 pub(crate) fn follow_name(state: &mut impl State, claim: &Request<'_>, now: Time) {
-    if claim.kind.call().is_none() {
-        return;
-    }
     let record = &claim.claim.record;
     let named = claim.options.identities.first(record).within(&record.tenant);
     if named != *record {

@@ -13,6 +13,7 @@ pub(super) mod call_path;
 pub mod call_schedule;
 pub(super) mod calls;
 pub(super) mod checks;
+pub(super) mod claim;
 pub mod correction;
 pub mod held;
 pub(crate) mod items;

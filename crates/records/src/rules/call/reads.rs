@@ -19,7 +19,7 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 
-use super::{attempts, call_path, calls, path, reach, reports, steps};
+use super::{attempts, call_path, calls, claim, path, reach, reports, steps};
 use crate::{
     data::{
         Answer, ClaimAnswer, Delay, Feature, Function, Head, Moment, Name, OwnerAction, OwnerCommand, OwnerOption,
@@ -28,7 +28,7 @@ use crate::{
     rules::{
         admin::policy::effective,
         index::change::change,
-        key::{claim, completion::Completion, read},
+        key::{completion::Completion, read},
         state::State,
     },
 };

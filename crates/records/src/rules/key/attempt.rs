@@ -30,6 +30,7 @@ use crate::{
 };
 
 /// What a claim that changes the record makes of it.
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change {
     /// A first owner.
     Fresh,

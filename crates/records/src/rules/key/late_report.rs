@@ -24,7 +24,7 @@ use semel_core::{
 };
 
 use super::{
-    attempt, claim,
+    attempt,
     completion::Completion,
     details,
     names::{self, Relation},
@@ -54,7 +54,7 @@ pub fn holder(state: &impl State, request: &Request<'_>, now: Time) -> RecordRef
 }
 
 fn locate(state: &impl State, request: &Request<'_>, own: Option<&Arc<Head>>, now: Time) -> (Name, Relation) {
-    claim::locate(state, request, &request.options.identities.without_windows(), own, now)
+    names::holder(state, request, &request.options.identities.without_windows(), own, now)
 }
 
 /// Records the success of an attempt that a restore has lost, and its record if need be. Quotas don't apply,

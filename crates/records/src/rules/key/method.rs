@@ -6,7 +6,7 @@ use semel_core::{
 };
 
 use crate::{
-    data::{Effective, Ending, OnFailure, Recovery, Request},
+    data::{Effective, Ending, OnFailure, Recovery, Request, Terms},
     rules::{
         admin::policy::{default_lease_ms, effective_recovery, resend_window_s},
         state::State,
@@ -83,5 +83,22 @@ impl Declared {
             Some(other) => Self { resend_for_s: self.resend_for_s.min(other.resend_for_s), ..self },
             None => Self { on_failure: OnFailure::Hold, resend_for_s: 0, ..self },
         }
+    }
+}
+
+/// R17: the enclosing attempt's method decides what is repeated, so it must not be one that this claim rules out.
+pub(super) fn check_enclosing(Request { options, kind, .. }: &Request<'_>, terms: &Terms) -> Result<(), Refusal> {
+    if kind.has_steps() != terms.has_steps() {
+        return Err(Refusal::invalid(
+            "a request with steps must be claimed in one place only; leave this route out of the proxy or the \
+                 other middleware",
+        ));
+    }
+    let outer = terms.recovery.map_or(OnFailure::Hold, |recovery| recovery.on_failure);
+    match options.on_failure {
+        Some(own) if outer != own && outer != OnFailure::Hold => Err(Refusal::invalid(format!(
+            "on_failure is {own} here, but {outer} at the proxy in front; set the same on_failure and resend_for_s in both"
+        ))),
+        _ => Ok(()),
     }
 }

@@ -9,7 +9,7 @@
 
 pub(super) mod attempt;
 pub mod cancel;
-pub mod claim;
+pub(super) mod claim;
 pub(super) mod completion;
 pub(super) mod details;
 pub mod forget;

@@ -2,7 +2,7 @@
 //!
 //! One request can be known under several names, for example before and after its operation was renamed. A claim lists
 //! them all. Its fields are encrypted for one record, so a claim that was addressed to another is refused as
-//! [moved](semel_core::refusal::Obstacle::Moved), and the service sends it again to the [holder](super::claim::holder).
+//! [moved](semel_core::refusal::Obstacle::Moved), and the service sends it again to the [holder](crate::rules::claim::holder).
 //!
 //! # Rules
 //!
@@ -37,6 +37,7 @@ use crate::{
     },
     rules::{
         admin::{clocks::Clocks, policy::effective},
+        call::steps,
         index::{change::load_for_update, reservation},
         restore::marks::Mark,
         state::State,
@@ -60,27 +61,34 @@ pub(crate) enum Relation {
     Vacant,
 }
 
-/// R22: the record that answers a claim. `own` is the head of the addressed record.
-pub(crate) fn locate(
+/// R22: the record that answers for some of a request's names, and what it is to the request. `own` is the addressed head.
+pub(crate) fn holder(
     state: &impl State,
+    request: &Request<'_>,
     names: &Identities,
-    claim: &Claim,
     own: Option<&Arc<Head>>,
     now: Time,
 ) -> (Name, Relation) {
-    let mut best = (names.first(&claim.record), Relation::Vacant);
+    let (claim, mut best) = (&*request.claim, (names.first(&request.claim.record), Relation::Vacant));
     visit(state, names, claim, own, now, |name, relation| {
         if relation < best.1 {
             best = (name, relation);
         }
     });
-    best
+    let is_listed = || request.kind.step_of().is_some_and(|of| steps::is_listed(state, &of, &claim.record, now));
+    match best {
+        (name, Relation::Same | Relation::Duplicate) if is_foreign_step(state, request, name, now) => {
+            (name, Relation::Conflict)
+        }
+        (name, Relation::Conflict) if is_listed() => (name, Relation::Same),
+        _ => best,
+    }
 }
 
 /// R39: whether a name has a step that must not answer this claim. A step has no principal and the fingerprints of its
 /// request, so any user who sends its key to an operation with its name would match it. A plain claim without a user may
 /// be the same step in older code.
-pub(crate) fn is_foreign_step(state: &impl State, request: &Request<'_>, name: Name, now: Time) -> bool {
+fn is_foreign_step(state: &impl State, request: &Request<'_>, name: Name, now: Time) -> bool {
     let Request { options, kind, .. } = request;
     let has_user = || options.identities.all.iter().any(|one| matches!(one.owner, NameOwner::User(_)));
     // A record stops being a step when its result is deleted.
@@ -98,7 +106,7 @@ pub(crate) fn is_foreign_step(state: &impl State, request: &Request<'_>, name: N
 
 /// Whether the claim reserves its names although it gets no grant of its own. A duplicate's retries must find its
 /// answer after the window too, and an enclosing attempt may not know the name with the window.
-pub(crate) fn must_link(names: &Identities, relation: Relation) -> bool {
+pub(crate) fn must_reserve(names: &Identities, relation: Relation) -> bool {
     matches!(relation, Relation::Duplicate | Relation::Enclosing) && names.all.iter().any(|one| one.window_s.is_some())
 }
 

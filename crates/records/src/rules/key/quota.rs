@@ -72,7 +72,7 @@ pub(crate) fn admit(
 }
 
 /// Checks `bytes_max` for a claim that only reserves names. It gets no answer without them: its retry could run.
-pub(crate) fn admit_link(
+pub(crate) fn admit_names(
     state: &impl State,
     Request { claim, options, .. }: &Request<'_>,
     grant: &Grant,

@@ -7,6 +7,7 @@
 pub mod backup_calls;
 pub(super) mod first_effect;
 pub mod losses;
+pub(super) mod lost_attempt;
 pub mod lost_items;
 pub mod marks;
 pub mod other_names;

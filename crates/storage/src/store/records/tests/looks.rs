@@ -1,6 +1,6 @@
 //! How many rows the evaluation of a claim reads from the engine.
 
-use semel_records::rules::key::claim::{decide, would_change};
+use semel_records::rules::claim::{decide, would_change};
 
 use super::*;
 
