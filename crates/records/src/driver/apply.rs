@@ -17,7 +17,7 @@ use crate::{
     rules::{
         State,
         admin::{clocks, closing, cluster, policy, rekey, reseal, sealing, stops, tenant, token},
-        call::{call_schedule, correction, items, optional, replays, reports, steer, wait_events},
+        call::{call_schedule, correction, items, optional, replays, reports, steer, waits},
         claim,
         index::sweep,
         key::{cancel, forget, late_report, reconcile},
@@ -81,7 +81,7 @@ fn run(
         }
         Command::Correct(command, details) => correction::apply(state, command, details, moment),
         Command::Steer(command, steering) => steer::apply(state, command, *steering, moment),
-        Command::Wake(call) => wait_events::wake(state, call, now),
+        Command::Wake(call) => waits::wake(state, call, now),
         Command::Forget(command) => forget::apply(state, command, moment),
         Command::PolicySet(set, patch) => policy::set(state, set, patch, at, now),
         Command::Restored(restored, gap_start) => restore::apply(state, restored, *gap_start, at, now),

@@ -19,7 +19,7 @@ use semel_core::{
     planted,
 };
 
-use super::{call_path, optional, path, steps};
+use super::{optional, path, steps};
 use crate::{
     data::{
         Attempt, FAILURES_WITHOUT_BACKOFF, Feature, Function, Grant, Head, Held, Moment, Name, Progress, RecordRef,
@@ -99,8 +99,7 @@ pub(crate) fn unless_held(function: &Function, ready_at: Result<Time, Held>, now
 /// Why the path that a call has taken keeps further attempts from ending it.
 pub(crate) fn stuck(state: &impl State, call: &Terms, function: &Function) -> Option<Held> {
     if call.path.diverged.is_empty() {
-        let is_restored =
-            call_path::may_have_lost_path(state, call, function) && !first_effect::is_released(state, call);
+        let is_restored = path::may_have_lost_path(state, call, function) && !first_effect::is_released(state, call);
         let held = is_restored.then_some(Held::Restored).or(function.progress.is_refused.then_some(Held::Code));
         return held.or(call.needs_person.then_some(Held::Unsupported));
     }

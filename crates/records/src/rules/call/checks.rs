@@ -18,7 +18,7 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 
-use super::{calls, steps, wait_events};
+use super::{calls, steps, waits};
 use crate::{
     data::{
         AuditKind, Check, Ending, Grant, Head, Indeterminate, Moment, Name, OwnerAction, OwnerCommand, ReasonTag,
@@ -146,6 +146,6 @@ pub(crate) fn note_lost_success(state: &mut impl State, step: &RecordRef, fence:
             function.progress.denied.retain(|one| !denies(one));
             (function.is_stopped, function.progress.is_contradicted) = (true, true);
         });
-        wait_events::end_quiet(state, &call, now);
+        waits::end_quiet(state, &call, now);
     }
 }

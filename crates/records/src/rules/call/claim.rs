@@ -7,7 +7,11 @@ use std::sync::Arc;
 use semel_core::{id::Time, refusal::Refusal};
 
 use super::{
-    attempts, call_path, call_schedule, calls, checks, items, links, notes::Note, optional, path, reach, steps,
+    attempts, call_schedule, calls, checks, items, links,
+    notes::Note,
+    optional,
+    path::{self, reach},
+    steps,
 };
 use crate::{
     data::{
@@ -82,7 +86,7 @@ pub(crate) fn apply(state: &mut impl State, request: &Request<'_>, moment: Momen
             }
         }
     };
-    let is_read = request.kind.step_of().is_some_and(|of| call_path::is_read(state, &of, request));
+    let is_read = request.kind.step_of().is_some_and(|of| path::is_read(state, &of, request));
     let answer = claim::grant(state, &attempt, head, |state, old, new| {
         match &request.kind.step_of() {
             Some(of) if is_read => calls::enlist_read(state, of, record, now),

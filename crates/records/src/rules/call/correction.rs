@@ -20,7 +20,7 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 
-use super::{attempts, calls, path, wait_events};
+use super::{attempts, calls, path, waits};
 use crate::{
     data::{
         Answer, AuditKind, Completed, Grant, Head, Moment, Name, OutcomeDetails, OutcomeKind, RecordRef, Resolve, Row,
@@ -157,7 +157,7 @@ pub(crate) fn apply(
     add_row(state, record, &mut new, Row { verdict: Some(VerdictWord::Corrected), ..row });
     let answer = reconcile::store_decision(state, command, &old, new, Some(AuditKind::Corrected), moment);
     calls::edit(state, &call_record, now, |function| function.start_anew(now));
-    wait_events::wake(state, &call_record, now)?;
+    waits::wake(state, &call_record, now)?;
     Ok(answer)
 }
 

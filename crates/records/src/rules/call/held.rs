@@ -1,11 +1,20 @@
 //! Says why a call or an unqueued request needs a person.
+//!
+//! # Rules
+//!
+//! From feature level 9:
+//!
+//! - R80 a step that asks for a person is not granted again, nor freed by a resolver, until a verdict or an operator's
+//!   `continue`. Its call is never freed, and is held unless the step is optional. A due call that a worker can't run
+//!   is listed for a person until an attempt begins, and stays due
 
-use semel_core::id::Time;
+use semel_core::id::{Tenant, Time};
 
-use super::{call_schedule, calls};
+use super::{call_schedule, calls, waits};
 use crate::{
-    data::{Feature, Head, Held, Name, RecordRef, Stored},
+    data::{Each, Feature, Head, Held, Name, RecordRef, Stored, Terms},
     rules::{
+        index::change::{amend, amend_progress},
         key::{read, repeat},
         replay::request_path,
         state::State,
@@ -40,4 +49,41 @@ pub fn awaits_optional_steps(state: &impl State, record: &RecordRef, head: &Head
 /// The reason that people are shown. Workers keep trying some held calls, and such an attempt doesn't hide the reason.
 pub fn shown(state: &impl State, record: &RecordRef, head: &Head, now: Time) -> Option<Held> {
     reason(state, record, head, now).or_else(|| calls::held_while_tried(state, head))
+}
+
+/// Takes note that the owner of a step has just suspended it for a person.
+pub(crate) fn note_question(state: &mut impl State, call: &RecordRef, step: &RecordRef, now: Time) {
+    let is_open = state.load(step).is_some_and(|head| {
+        matches!(head.stored, Stored::Indeterminate(..)) && calls::is_step_of_call(state, step, &head.terms, now)
+    });
+    if is_open {
+        amend(state, step, now, |head| {
+            head.terms.edit(|terms| (terms.needs_person, terms.waits_until) = (true, None));
+        });
+        amend_progress(state, call, now, |progress| progress.is_promised = true);
+    }
+}
+
+/// Takes note that a worker lacks what a due call needs.
+pub(crate) fn note_unsupported(state: &mut impl State, call: &RecordRef, now: Time) {
+    amend(state, call, now, |head| head.terms.edit(|terms| terms.needs_person = true));
+    waits::end_quiet(state, call, now);
+}
+
+/// Lets the steps of a call run again by their usual rules.
+pub(crate) fn dismiss(state: &mut impl State, tenant: &Tenant, call: &Terms, now: Time) {
+    for step in call.all_steps().map(|step| step.within(tenant)) {
+        if state.load(&step).is_some_and(|head| head.terms.needs_person) {
+            let accepts = Feature::ItemsAsSteps.is_on(state.globals());
+            amend(state, &step, now, |head| {
+                head.terms.edit(|terms| {
+                    terms.needs_person = false;
+                    // R96
+                    if let Some(Each::Step(items)) = &mut terms.each {
+                        items.is_accepted = accepts;
+                    }
+                })
+            });
+        }
+    }
 }

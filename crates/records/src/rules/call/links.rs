@@ -24,7 +24,7 @@ use semel_core::{
     refusal::Refusal,
 };
 
-use super::reach;
+use super::path::reach;
 use crate::{
     data::{Feature, Head, Link, NESTED_CALLS_MAX, Name, RecordRef, Request, Standing, Terms},
     rules::{

@@ -9,7 +9,6 @@
 //! | `path`, `held` | The choice between a call and an unqueued request, by the record's [role](crate::data::Role) |
 
 pub mod attempts;
-pub(super) mod call_path;
 pub mod call_schedule;
 pub(super) mod calls;
 pub(super) mod checks;
@@ -23,8 +22,6 @@ pub(super) mod notes;
 pub(crate) mod optional;
 pub mod order;
 pub mod path;
-pub(super) mod person;
-pub(super) mod reach;
 pub mod reads;
 pub mod released;
 pub mod replays;
@@ -32,5 +29,4 @@ pub(crate) mod reports;
 pub mod steer;
 pub mod steps;
 pub(super) mod verdicts;
-pub(crate) mod wait_events;
-pub(super) mod waits;
+pub(crate) mod waits;

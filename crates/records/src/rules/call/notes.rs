@@ -8,7 +8,7 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 
-use super::{call_path, call_schedule, order, person, steps};
+use super::{call_schedule, held, order, path, steps};
 use crate::{
     data::{ClaimAnswer, Feature, Head, Kind, Moment, Name, Request, Standing},
     rules::{
@@ -69,7 +69,7 @@ impl Note {
             Ok(ClaimAnswer::Conflict { .. } | ClaimAnswer::Expired { .. } | ClaimAnswer::Cancelled { .. }) => true,
             Ok(ClaimAnswer::New { .. } | ClaimAnswer::InProgress { .. } | ClaimAnswer::Completed(_)) => false,
             // R48: the step may hide an open one that the code would reach after it.
-            Err(refusal) if refusal.code == Code::WrongState => call_path::check_wanted(&call, &of, step).is_err(),
+            Err(refusal) if refusal.code == Code::WrongState => path::check_wanted(&call, &of, step).is_err(),
             Err(refusal) => refusal.code == Code::InvalidArgument,
         };
         (is_refused && !progress.is_refused && !planted!(RefusalUnnoticed)).then_some(Self::Refused(of.request))
@@ -79,7 +79,7 @@ impl Note {
         let (record, now) = (&claim.claim.record, moment.at);
         match self {
             Self::Promised => amend_progress(state, record, now, |progress| progress.is_promised = true),
-            Self::Unsupported => person::note_unsupported(state, record, now),
+            Self::Unsupported => held::note_unsupported(state, record, now),
             Self::Passed(call) => order::note_end(state, &call.within(&record.tenant), Name::of(record), moment),
             Self::Refused(call) => {
                 amend_progress(state, &call.within(&record.tenant), now, |progress| progress.is_refused = true)

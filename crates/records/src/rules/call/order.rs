@@ -14,7 +14,7 @@ use semel_core::{
     planted,
 };
 
-use super::reach;
+use super::path::reach;
 use crate::{
     data::{Head, Moment, Name, RecordRef, Row, RowKind, Stored, Terms, VerdictWord},
     rules::{index::change::amend, key::read, replay::fallbacks, state::State},

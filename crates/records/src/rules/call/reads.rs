@@ -19,7 +19,11 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 
-use super::{attempts, call_path, calls, claim, path, reach, reports, steps};
+use super::{
+    attempts, calls, claim,
+    path::{self, reach},
+    reports, steps,
+};
 use crate::{
     data::{
         Answer, ClaimAnswer, Delay, Feature, Function, Head, Moment, Name, OwnerAction, OwnerCommand, OwnerOption,
@@ -147,7 +151,7 @@ fn check(state: &impl State, read: &Request<'_>, of: &StepOf, now: Time) -> Resu
     let running = steps::running_request(state, of, &read.claim.record.tenant, now)?;
     let is_first = running.grant().is_some_and(|grant| !grant.begun_before);
     let is_taken = are_taken(state, &running)
-        && call_path::is_read(state, of, read)
+        && path::is_read(state, of, read)
         && (is_first || path::check_known(state, &running.terms, read, now).is_ok());
     if is_taken { Ok(()) } else { Err(must_be_claimed()) }
 }

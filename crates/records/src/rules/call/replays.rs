@@ -19,7 +19,7 @@ use semel_core::{
     refusal::Refusal,
 };
 
-use super::{call_path, reach};
+use super::path::{self, reach};
 use crate::{
     data::{Answer, Head, Name, OwnerCommand, RecordRef, Replay, Standing, Terms},
     rules::{
@@ -80,7 +80,7 @@ pub(crate) fn apply(
         if path.unreached.len() < head.terms.path.unreached.len() {
             path.waits_since = None;
         }
-        if call_path::missing(state, tenant, &call, now).next().is_none() {
+        if path::unreached(state, tenant, &call, now).next().is_none() {
             call.path.diverged.clear();
         }
         reach::store(state, record, call.path, now);

@@ -2,7 +2,7 @@
 
 use semel_core::refusal::Refusal;
 
-use super::{attempts, items, order, person, reach, wait_events, waits};
+use super::{attempts, held, items, order, path::reach, waits};
 use crate::{
     data::{
         Answer, CallEnding, Delay, Delayed, Moment, Name, OwnerAction, OwnerCommand, OwnerOption, RecordRef, Terms,
@@ -34,7 +34,7 @@ pub(crate) fn apply(
     if let (OwnerAction::Renew(_), Some(added)) = (&command.action, details) {
         let answer = run(state, command, option, &mut None, moment)?;
         details::set_labels(state, record, added.labels.as_ref(), &added.search, now);
-        wait_events::note_labels(state, record, &added.wakes, now);
+        waits::note_labels(state, record, &added.wakes, now);
         return Ok(answer);
     }
     if !is_failure(&command.action) {
@@ -59,11 +59,11 @@ pub(crate) fn apply(
             (Some(OwnerOption::Delayed(delay, _)), None) if waits::is_binding(state, *delay) => {
                 note_delay(state, record, record, *delay, moment)
             }
-            (Some(OwnerOption::NeedsPerson), Some(call)) => person::note_question(state, &call, record, now),
+            (Some(OwnerOption::NeedsPerson), Some(call)) => held::note_question(state, &call, record, now),
             (Some(OwnerOption::NeedsPerson), None) => items::note_question(state, record, now),
             (Some(OwnerOption::Delayed(Delay { is_wait: true, .. }, _)), None) => items::note_wait(state, record, now),
             (Some(OwnerOption::CallEnded(CallEnding::Wait, data)), _) => {
-                wait_events::note_wait(state, record, data.as_ref(), now)
+                waits::note_wait(state, record, data.as_ref(), now)
             }
             _ => {}
         }

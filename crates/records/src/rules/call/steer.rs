@@ -8,7 +8,7 @@
 
 use semel_core::refusal::Refusal;
 
-use super::{calls, held, path, person, steps, wait_events};
+use super::{calls, held, path, steps, waits};
 use crate::{
     data::{Answer, AuditKind, Feature, Head, Moment, Resolve, Role, Row, RowKind, Standing, Steering, Terms},
     rules::{
@@ -79,10 +79,10 @@ pub(crate) fn apply(
     add_row(state, record, &mut new, row);
     let answer = reconcile::store_decision(state, command, &old, new, Some(AuditKind::Resolved), moment);
     if steering != Steering::Stop {
-        person::dismiss(state, &record.tenant, &old.terms, now);
-        wait_events::end_pauses(state, record, now);
+        held::dismiss(state, &record.tenant, &old.terms, now);
+        waits::end_pauses(state, record, now);
     }
-    wait_events::end_quiet(state, record, now);
+    waits::end_quiet(state, record, now);
     Ok(answer)
 }
 

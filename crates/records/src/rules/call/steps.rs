@@ -34,7 +34,10 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 
-use super::{call_path, links, optional, order, path, reach};
+use super::{
+    links, optional, order,
+    path::{self, reach},
+};
 use crate::{
     data::{
         Feature, Grant, Head, Kind, LINKS_MAX, Moment, Name, OnFailure, RecordRef, Request, STEPS_MAX, Standing,
@@ -61,7 +64,7 @@ pub(crate) fn check_start(state: &impl State, claim: &Request<'_>, now: Time) ->
     let request = running_request(state, of, &step.tenant, now)?;
     let (terms, is_listed) = (&request.terms, request.terms.has_step(Name::of(step)));
     if terms.is_call() {
-        call_path::check_wanted(&request, of, step)?;
+        path::check_wanted(&request, of, step)?;
     }
     if claim.kind.link().is_some() && terms.progress().is_none() {
         return Err(Refusal::invalid(

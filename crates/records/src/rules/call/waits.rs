@@ -11,18 +11,37 @@
 //!
 //! - R81 a step whose provider has asked for a pause doesn't run before its end, whoever asks, and its call is not freed.
 //!   The pause takes at most half of what is left of a resend window. A wake or an operator's `continue` ends it
+//!
+//! From feature level 8:
+//!
+//! - R62 after a wake, every waiting step looks once more, also if its attempt was running. So it does after a new label
+//!   and after a restore, which may have missed one. A wake shortens nothing but a wait, a backoff and R81's pause
+//!
+//! From feature level 9:
+//!
+//! - R82 each value that a label has had wakes its call until that has nothing left to do, and is new only once
 
 use std::sync::Arc;
 
 use semel_core::{
     id::{Tenant, Time},
     planted,
+    refusal::Refusal,
 };
 
 use super::links;
 use crate::{
-    data::{Attempt, Delay, Delayed, Feature, Head, Name, Progress, Standing, Terms, WHILE_OPEN},
-    rules::{key::read, restore::losses::loss, state::State},
+    data::{
+        Answer, Attempt, Delay, Delayed, Feature, Head, Name, Progress, RecordRef, Reread, Sealed, SearchTerm,
+        Standing, Stored, Terms, WAKE_TERMS_MAX, WHILE_OPEN,
+    },
+    rules::{
+        admin::tenant::open_tenant,
+        index::change::{amend, amend_progress},
+        key::read,
+        restore::{losses::loss, lost_items},
+        state::State,
+    },
 };
 
 /// R62: the end of a delay. A wait is cut short by a wake, and wherever one may have been missed.
@@ -89,4 +108,89 @@ pub(crate) fn end_of_step(state: &impl State, call: &Terms, step: Name) -> Optio
     let progress = call.progress()?;
     let delayed = progress.waits.delayed.iter().find(|one| one.step == step && one.until < WHILE_OPEN)?;
     Some(end(state, progress, delayed))
+}
+
+/// Takes note that the attempt at a call has just ended with a wait.
+pub(crate) fn note_wait(state: &mut impl State, call: &RecordRef, data: Option<&Sealed>, now: Time) {
+    let awaits_decision = state.load(call).is_some_and(|head| lost_items::awaits_decision(state, &head));
+    amend(state, call, now, |head| {
+        if head.terms.progress().is_none_or(|progress| progress.attempt != Some(Attempt::Waiting)) {
+            return;
+        }
+        head.terms.edit(|terms| {
+            let Some(function) = &mut terms.function else { return };
+            let may_need_person = terms.needs_person
+                || awaits_decision
+                || function.is_stopped
+                || function.is_overdue(now)
+                || function.progress.is_refused
+                || function.reread == Reread::Maybe
+                || !terms.path.diverged.is_empty();
+            let waits = &mut function.progress.waits;
+            (waits.data, waits.has_waited, function.progress.needs_later) = (data.cloned(), true, true);
+            let until = waits.waiting().map(|one| one.until).min().unwrap_or(now);
+            terms.waits_until = (!may_need_person).then_some(until);
+        });
+    });
+}
+
+/// Lets a call and its steps count as indeterminate again, because a person may have to find them.
+pub(crate) fn end_quiet(state: &mut impl State, call: &RecordRef, now: Time) {
+    let Some(head) = state.load(call).filter(|head| head.terms.progress().is_some_and(|it| it.needs_later)) else {
+        return;
+    };
+    for record in head.terms.all_steps().map(|step| step.within(&call.tenant)).chain([call.clone()]) {
+        amend(state, &record, now, |head| {
+            if head.terms.waits_until.is_some() {
+                head.terms.edit(|terms| terms.waits_until = None);
+            }
+        });
+    }
+}
+
+/// R82: lets these terms wake a record, if it is a call. Returns whether one of them is new.
+pub(crate) fn add_wakes(call: &mut Terms, more: &[SearchTerm]) -> bool {
+    let before = call.wakes.len();
+    for term in more {
+        if call.is_call() && call.wakes.len() < WAKE_TERMS_MAX && !call.wakes.contains(term) {
+            call.wakes.push(*term);
+        }
+    }
+    call.wakes.len() > before
+}
+
+/// R62: takes note that the running attempt at a record has stored labels. Without `wakes`, as below feature level 9,
+/// they count as new.
+pub(crate) fn note_labels(state: &mut impl State, record: &RecordRef, wakes: &[SearchTerm], now: Time) {
+    amend(state, record, now, |head| {
+        head.terms.edit(|terms| {
+            let is_new = add_wakes(terms, wakes) || wakes.is_empty();
+            if let Some(progress) = terms.function.as_mut().map(|function| &mut function.progress) {
+                progress.waits.has_new_label |= is_new && progress.supports.later;
+            }
+        });
+    });
+}
+
+/// R81: ends the pauses that a call's steps have asked for so far.
+pub(crate) fn end_pauses(state: &mut impl State, call: &RecordRef, now: Time) {
+    if are_pauses_binding(state) {
+        amend_progress(state, call, now, |progress| {
+            let pauses = progress.waits.delayed.iter_mut().filter(|one| !one.is_wait);
+            pauses.for_each(|pause| pause.until = pause.until.min(now));
+        });
+    }
+}
+
+/// R62: applies a wake, which changes nothing but a call's place in the queue.
+pub(crate) fn wake(state: &mut impl State, call: &RecordRef, now: Time) -> Result<Answer, Refusal> {
+    open_tenant(state, &call.tenant)?;
+    let is_running = state.load(call).is_some_and(|head| matches!(head.stored, Stored::InProgress(_)));
+    if !(is_running && planted!(WakeDuringAttemptLost)) {
+        amend_progress(state, call, now, |progress| {
+            progress.waits.woken_at = progress.waits.woken_at.or(progress.attempt.and(Some(now)));
+        });
+    }
+    end_pauses(state, call, now);
+    Ok(Answer::Done)
 }

@@ -18,7 +18,7 @@ use crate::{
     },
     rules::{
         admin::policy::{self, effective},
-        call::{attempts, calls, checks, items, path, steps, wait_events},
+        call::{attempts, calls, checks, items, path, steps, waits},
         index::{
             change::{amend, change},
             history::{self, add_row},
@@ -72,7 +72,7 @@ impl NewAttempt<'_> {
             }
         };
         if let Some(call) = self.request.kind.call() {
-            new.terms.edit(|terms| wait_events::add_wakes(terms, &call.wakes));
+            new.terms.edit(|terms| waits::add_wakes(terms, &call.wakes));
         }
         // R29: running a job again doesn't tell what a lost attempt has done under another key.
         if let Some(head) = taken_over.filter(|_| new.terms.role() == Role::Key)

@@ -31,9 +31,9 @@ use crate::{
         },
         answers::{absent, changed, stale, wrong_state},
         call::{
-            call_path, calls,
+            calls,
             checks::{self, Finding},
-            correction, items, released, steps, wait_events, waits,
+            correction, items, path, released, steps, waits,
         },
         index::{
             change::{change, load_for_update},
@@ -311,7 +311,7 @@ impl CurrentOwner<'_> {
         match head.terms.role() {
             Role::Call(function) => {
                 correction::check_result(state, &record.tenant, &head.terms, grant)?;
-                call_path::check_result(state, record, &head.terms, function, is_refusal, moment.at)?
+                path::check_result(state, record, &head.terms, function, is_refusal, moment.at)?
             }
             Role::Request(_) => request_outcome::check_result(state, record, &head.terms, is_refusal, moment.at)?,
             Role::Key | Role::Step => {}
@@ -321,7 +321,7 @@ impl CurrentOwner<'_> {
         let mut head = completion.store(state)?;
         if let Some(added) = details.take() {
             details::label(&mut head, added.labels.as_ref(), &added.search);
-            head.terms.edit(|terms| wait_events::add_wakes(terms, &added.wakes));
+            head.terms.edit(|terms| waits::add_wakes(terms, &added.wakes));
         }
         if let Some(finding) = finding {
             finding.record(state, self.command, &mut head, moment);

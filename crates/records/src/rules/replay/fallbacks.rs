@@ -13,7 +13,7 @@ use semel_core::{id::Time, refusal::Refusal};
 
 use crate::{
     data::{Head, Name, Path, Terms},
-    rules::{call::reach::has_waited, obstacle},
+    rules::{call::path::reach::has_waited, obstacle},
 };
 
 /// How much longer the step waits that [`waits_longest`], ms. Both waits must fit into one call, which SDKs give 5 s.

@@ -12,7 +12,7 @@ use super::request_path;
 use crate::{
     data::{Feature, Head, Held, RecordRef, Steps, Stored, Terms},
     rules::{
-        call::{reach, steps},
+        call::{path::reach, steps},
         key::read,
         restore::losses::loss,
         state::State,

@@ -11,7 +11,7 @@ use semel_core::{
 use super::fallbacks::{blockers, is_optional, is_passed};
 use crate::{
     data::{Ending, Failed, Feature, Head, Name, Path, RecordRef, Standing, StateWord, StepOf, Stored, Terms},
-    rules::{call::reach, index::change::amend, key::read, obstacle, state::State},
+    rules::{call::path::reach, index::change::amend, key::read, obstacle, state::State},
 };
 
 /// The steps that the attempt has yet to reach. It may leave out those that are optional or were freed.

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     data::{Head, Kind, Moment, Request},
     rules::{
-        call::{call_path, items, steps},
+        call::{items, path, steps},
         state::State,
     },
 };
@@ -49,7 +49,7 @@ pub(crate) fn check(
         // R46 and R55: a read and a link may always run again.
         Kind::Link(..) => None,
         kind if let Some(of) = kind.step_of() => steps::gap(state, &of, &request.claim.record.tenant, head, now)
-            .filter(|_| !call_path::is_read(state, &of, request)),
+            .filter(|_| !path::is_read(state, &of, request)),
         Kind::Item(_) => items::gap(state, request, head, now),
         _ => quarantine::gap_for(state, request, head, now),
     };

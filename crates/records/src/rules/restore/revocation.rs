@@ -21,7 +21,7 @@ use crate::{
     },
     rules::{
         admin::{audit, closing, cluster, policy::effective},
-        call::{call_schedule, calls, wait_events},
+        call::{call_schedule, calls, waits},
         index::reservation,
         key::{
             cancel::{self, is_only_read},
@@ -261,6 +261,6 @@ fn repeat(state: &mut impl State, revocation: &Revocation, floor: Position, mome
 
 fn stop(state: &mut impl State, call: &RecordRef, now: Time) {
     calls::edit(state, call, now, |function| function.is_stopped = true);
-    wait_events::end_quiet(state, call, now);
+    waits::end_quiet(state, call, now);
     call_schedule::schedule(state, call, now);
 }

@@ -54,7 +54,7 @@ const EXEMPT: &[(&str, Unnoticed)] = &[
     ("rules/call/optional.rs supersede LastSteps", Unnoticed::Off),
     ("rules/call/optional.rs note_new_step LastSteps", Unnoticed::Off),
     ("rules/call/items.rs suspended ItemsAsSteps", Unnoticed::Off),
-    ("rules/call/person.rs dismiss ItemsAsSteps", Unnoticed::Off),
+    ("rules/call/held.rs dismiss ItemsAsSteps", Unnoticed::Off),
     ("rules/call/released.rs keep ItemsAsSteps", Unnoticed::Off),
     ("rules/index/change.rs count_item ItemsAsSteps", Unnoticed::Off),
     ("rules/restore/lost_items.rs ask ItemsAsSteps", Unnoticed::Off),

@@ -13,6 +13,8 @@
 //! - R51 after a restore, no worker runs a call that may have been freed, and no new effect or result rests on a read that a
 //!   lost attempt may have made, unless R43 proves the call new or an operator accepts it
 
+pub(crate) mod reach;
+
 use std::sync::Arc;
 
 use semel_core::{
@@ -21,46 +23,108 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 
-use super::{links, reach};
+use super::{links, order};
 use crate::{
-    data::{Function, Head, Kind, Name, OnFailure, Path, RecordRef, Request, Reread, StepOf, Stored, Terms},
-    rules::{index::change::amend, obstacle, replay::fallbacks, restore::losses, state::State},
+    data::{
+        Feature, Function, Head, Kind, Name, OnFailure, Path, RecordRef, Request, Reread, Role, StepOf, Stored, Terms,
+    },
+    rules::{
+        index::change::amend,
+        obstacle,
+        replay::{fallbacks, request_path},
+        restore::losses,
+        state::State,
+    },
 };
 
-/// The steps that the attempt has yet to reach.
-pub(super) fn missing(state: &impl State, tenant: &Tenant, call: &Terms, now: Time) -> impl Iterator<Item = Name> {
-    call.path.unreached.iter().copied().filter(move |step| !links::is_excused(state, tenant, call, *step, now))
+/// The first step that the request's attempt has yet to reach, or that it missed when it diverged.
+pub fn missing(state: &impl State, tenant: &Tenant, request: &Terms) -> Option<Name> {
+    let Path { diverged, unreached, .. } = &request.path;
+    let first = match request.role() {
+        // The code has left the path at the earliest one. The lists have the reads first.
+        Role::Call(_) => {
+            let missed = if diverged.is_empty() { unreached } else { diverged };
+            order::by_start(state, tenant, request).into_iter().find(|step| missed.contains(step))
+        }
+        _ => request_path::missing(request).next(),
+    };
+    first.or(diverged.first().copied())
 }
 
-/// R45: the steps of earlier attempts that a call's running attempt must reach in all, whether it has or not.
-pub(crate) fn begun(state: &impl State, tenant: &Tenant, call: &Terms, now: Time) -> Vec<Name> {
-    let mut begun = restarted(call).unreached;
-    begun.retain(|step| !links::is_excused(state, tenant, call, *step, now));
+/// The steps that a call's new attempt must reach before it starts another. None for an unqueued request.
+pub fn begun(state: &impl State, tenant: &Tenant, request: &Terms, now: Time) -> Vec<Name> {
+    let mut begun = if request.is_call() { restarted(request).unreached } else { Vec::new() };
+    begun.retain(|step| !links::is_excused(state, tenant, request, *step, now));
     begun
 }
 
-/// The steps that an operator's `continue` would skip.
-pub(crate) fn skipped(call: &Terms) -> Vec<Name> {
-    call.path.diverged.clone()
+/// R69: the required steps of a call that were released, and have left its list.
+pub fn released(request: &Terms) -> impl Iterator<Item = Name> {
+    reach::freed(request).filter(|_| request.is_call())
 }
 
-/// The path of a new attempt.
-pub(crate) fn restarted(call: &Terms) -> Path {
-    reach::restarted(call, call.path.failed.clone())
+/// The steps that an operator's `continue` would skip.
+pub(crate) fn skipped(request: &Terms) -> Vec<Name> {
+    match request.role() {
+        Role::Call(_) => request.path.diverged.clone(),
+        _ => request_path::skipped(request),
+    }
+}
+
+/// Those of them that may have acted. If one was only renamed, skipping it repeats its effect.
+pub fn skipped_effects(request: &Terms) -> Vec<Name> {
+    let skipped = skipped(request);
+    request.started().iter().map(|step| step.name).filter(|name| skipped.contains(name)).collect()
+}
+
+/// The path of a new attempt, which has reached nothing yet.
+pub(crate) fn restarted(request: &Terms) -> Path {
+    match request.role() {
+        Role::Call(_) => reach::restarted(request, request.path.failed.clone()),
+        _ => request_path::restarted(request),
+    }
+}
+
+/// R45: refuses a new step while one of an earlier attempt is unreached.
+pub(crate) fn check_known(state: &impl State, request: &Terms, claim: &Request<'_>, now: Time) -> Result<(), Refusal> {
+    let is_off_path = match request.role() {
+        Role::Call(_) => is_off_path(state, request, claim, now),
+        _ => request_path::is_off_path(request, Name::of(&claim.claim.record)),
+    };
+    if is_off_path { Err(reach::off_path(&request.path, now)) } else { Ok(()) }
+}
+
+/// Notes that a step is about to be listed, or to run again.
+pub(crate) fn note_start(state: &mut impl State, of: &StepOf, step: &RecordRef, now: Time) {
+    let record = of.request.within(&step.tenant);
+    let Some(head) = state.load(&record).filter(|_| Feature::Functions.is_on(state.globals())) else { return };
+    let request = &head.terms;
+    let mut path = fallbacks::after_start(request, Name::of(step));
+    if !request.is_call() {
+        request_path::note_start(state, of, step, request, &mut path, now);
+    }
+    if path != request.path {
+        reach::store(state, &record, path, now);
+    }
+}
+
+/// The steps that the attempt has yet to reach.
+pub(super) fn unreached(state: &impl State, tenant: &Tenant, call: &Terms, now: Time) -> impl Iterator<Item = Name> {
+    call.path.unreached.iter().copied().filter(move |step| !links::is_excused(state, tenant, call, *step, now))
 }
 
 /// R45: whether a step is new, although the attempt must first reach others.
-pub(crate) fn is_off_path(state: &impl State, call: &Terms, claim: &Request<'_>, now: Time) -> bool {
+fn is_off_path(state: &impl State, call: &Terms, claim: &Request<'_>, now: Time) -> bool {
     let (step, tenant) = (Name::of(&claim.claim.record), &claim.claim.record.tenant);
     // R55. An earlier attempt may have run a read around a link, or made an inner call, without claiming it.
     let has_run = || {
         call.links().iter().any(|(_, link)| link.inside == Some(step))
             || claim.kind.link().is_some_and(|link| links::inner(state, tenant, link, now).is_some())
     };
-    missing(state, tenant, call, now).next().is_some() && reach::is_new(call, step) && !has_run()
+    unreached(state, tenant, call, now).next().is_some() && reach::is_new(call, step) && !has_run()
 }
 
-/// The call's path after its running attempt has claimed this step, if that changes it.
+/// The request's path after its running attempt has claimed this step, if that changes it.
 pub(crate) fn after_claim(
     state: &impl State,
     of: &StepOf,
@@ -68,12 +132,15 @@ pub(crate) fn after_claim(
     before: &Terms,
     now: Time,
 ) -> Option<Path> {
+    if !before.is_call() {
+        return request_path::after_claim(state, of, &claim.claim.record, before, now);
+    }
     let (name, tenant) = (Name::of(&claim.claim.record), &claim.claim.record.tenant);
     let mut call = reach::with_reached(before, name)?;
     if before.path.unreached.contains(&name) {
         call.path.waits_since = None;
     }
-    if missing(state, tenant, &call, now).next().is_none() {
+    if unreached(state, tenant, &call, now).next().is_none() {
         call.path.diverged.clear();
     }
     let is_off_path = is_off_path(state, &call, claim, now);
@@ -81,7 +148,7 @@ pub(crate) fn after_claim(
         let around = claim.kind.link().and_then(|link| link.inside);
         reach::wait(state, tenant, &mut call, of.fence, around, now);
         if is_off_path && reach::has_waited(&call.path, now) {
-            call.path.diverged = missing(state, tenant, &call, now).collect();
+            call.path.diverged = unreached(state, tenant, &call, now).collect();
         }
     }
     (call.path != before.path).then_some(call.path)
@@ -102,13 +169,13 @@ pub(crate) fn check_wanted(call: &Head, of: &StepOf, step: &RecordRef) -> Result
 pub(crate) fn check_start(
     state: &impl State,
     head: &Head,
-    function: &Function,
     of: &StepOf,
     claim: &Request<'_>,
     now: Time,
 ) -> Result<(), Refusal> {
     let (call, step) = (&head.terms, &claim.claim.record);
     let name = Name::of(step);
+    let Role::Call(function) = call.role() else { return fallbacks::check_start(head, name, now) };
     check_running(function)?;
     fallbacks::check_start(head, name, now)?;
     if !reach::is_known(call, name) && has_failed(state, &step.tenant, call, now) {
@@ -145,7 +212,7 @@ pub(crate) fn check_result(
             "the result of a `retry` step was not recorded, so this attempt can record none; the next one will";
         return Err(Refusal::new(Code::WrongState, detail));
     }
-    let diverged: Vec<_> = missing(state, &record.tenant, call, now).collect();
+    let diverged: Vec<_> = unreached(state, &record.tenant, call, now).collect();
     if !diverged.is_empty() && !planted!(SkippedStepIgnored) {
         reach::store(state, record, Path { diverged, ..call.path.clone() }, now);
         return Err(obstacle::diverged());
