@@ -11,7 +11,7 @@ use super::{
     answers::replay,
     call::{self, claim::Next, links, reads},
     index::change::load_for_update,
-    key::{self, claim::Decided, names, read, repeat::Sender},
+    key::{self, claim::Decided, names, read, repeat, sender::Sender},
     state::State,
 };
 use crate::data::{Answer, ClaimAnswer, Head, Held, Kind, Moment, RecordRef, Request};
@@ -96,5 +96,5 @@ pub fn holder(state: &impl State, request: &Request<'_>, now: Time) -> RecordRef
 pub fn held_because(state: &impl State, request: &Request<'_>, now: Time) -> Option<Held> {
     let head = state.load(&request.claim.record)?;
     let sender = Sender::of_claim(state, request, &effective(state, &request.claim.record)).ok()?;
-    sender.decide(state, &head, now).runs_at.err()
+    repeat::decide(state, &sender, &head, now).runs_at.err()
 }

@@ -17,7 +17,7 @@ use crate::{
     rules::{
         admin::tenant::open_tenant,
         index::{change::change, queue},
-        key::{read, repeat},
+        key::{read, repeat, sender},
         restore::{losses, quarantine},
         state::State,
     },
@@ -82,7 +82,7 @@ fn held_inside(state: &impl State, record: &RecordRef, head: &Head, now: Time) -
 
 fn held_itself(state: &impl State, record: &RecordRef, head: &Head, now: Time) -> Option<Held> {
     match next(state, record, head, now)? {
-        Ok(_) | Err(Held::Overdue) if let Some(held) = repeat::stuck(state, &record.tenant, &head.terms, now) => {
+        Ok(_) | Err(Held::Overdue) if let Some(held) = calls::stuck(state, &record.tenant, &head.terms, now) => {
             Some(held)
         }
         next => next.err(),
@@ -102,7 +102,7 @@ fn next(state: &impl State, record: &RecordRef, head: &Head, now: Time) -> Optio
         None => open.grant().map(|running| running.deadline),
     };
     let ready_at = open.iter().filter_map(runs_at).min().ok_or(Held::Step(Name::of(first)));
-    let due_at = |at: Time| repeat::postponed(state, record, head, at.max(function.next_attempt_at()), now);
+    let due_at = |at: Time| calls::postponed(state, record, head, at.max(function.next_attempt_at()), now);
     Some(calls::unless_held(function, ready_at, now).map(due_at))
 }
 
@@ -110,7 +110,7 @@ fn next(state: &impl State, record: &RecordRef, head: &Head, now: Time) -> Optio
 fn delayed_until(state: &impl State, call: &Terms, step: &RecordRef, head: &Head, now: Time) -> Time {
     let Some(until) = waits::end_of_step(state, call, Name::of(step)) else { return Time(0) };
     let since = Standing::of(Some(head), now, state.globals()).since().unwrap_or(now);
-    repeat::halfway(state, step, head, since).map_or(until, |at| at.min(until))
+    sender::halfway(state, step, head, since).map_or(until, |at| at.min(until))
 }
 
 /// R81: whether a record is an optional step whose provider's pause is not over.

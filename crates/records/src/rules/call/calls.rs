@@ -19,14 +19,16 @@ use semel_core::{
     planted,
 };
 
-use super::{optional, path, steps};
+use super::{attempts, links, optional, path, steps, waits};
 use crate::{
     data::{
-        Attempt, FAILURES_WITHOUT_BACKOFF, Feature, Function, Grant, Head, Held, Moment, Name, Progress, RecordRef,
-        Reread, Runner, Standing, Started, StepOf, Stored, Terms, WHILE_OPEN, Waits,
+        Attempt, FAILURES_WITHOUT_BACKOFF, Feature, Function, Grant, Head, Held, Moment, Name, OwnerOption, Progress,
+        RecordRef, Reread, Role, Runner, Standing, Started, StepOf, Stored, Terms, WHILE_OPEN, Waits,
     },
     rules::{
         index::change::amend,
+        key::{read, sender::halfway},
+        replay::request_outcome,
         restore::{backup_calls, first_effect, losses, lost_items},
         state::State,
     },
@@ -53,8 +55,68 @@ pub(crate) fn take_over(state: &impl State, terms: &mut Terms, grant: &Grant, ne
     });
 }
 
+/// From when this runner may take over a call whose last attempt ended `since`, and whose steps are `ready` then.
+pub(crate) fn runs_at(
+    state: &impl State,
+    record: &RecordRef,
+    head: &Head,
+    runner: Option<Runner>,
+    ready: Result<Time, Held>,
+    since: Time,
+    now: Time,
+) -> Result<Time, Held> {
+    let (terms, tenant) = (&head.terms, &record.tenant);
+    let Some(function) = &terms.function else { return ready };
+    let ready = ready.and_then(|at| asking_read(state, tenant, terms).map(Held::Step).map_or(Ok(at), Err));
+    let runs_at = unless_held(function, ready, now)
+        .and_then(|at| turn(state, tenant, head, function, runner, at.max(since), now));
+    let is_worker = runner == Some(Runner::Worker);
+    let runs_at = runs_at.map(|at| if is_worker { postponed(state, record, head, at, now) } else { at });
+    runs_at.map(|at| at.max(paused_until(state, tenant, terms, since, now)))
+}
+
+pub(crate) fn postponed(state: &impl State, record: &RecordRef, call: &Head, at: Time, now: Time) -> Time {
+    let (tenant, lapse_delay) = (&record.tenant, || attempts::lapse_delay(state, record, call, now));
+    let delay = match Standing::of(Some(call), now, state.globals()) {
+        Standing::Indeterminate { since, .. } => waits::first_end(state, tenant, &call.terms, now)
+            .or_else(|| (!links::awaited(state, tenant, &call.terms, now).is_empty()).then_some(WHILE_OPEN))
+            .map(|until| (since, until))
+            .or_else(lapse_delay)
+            .or_else(|| Some((since, waits::pause_end(&call.terms)?))),
+        _ => lapse_delay(),
+    };
+    delay.map_or(at, |(from, until)| at.max(within_windows(state, tenant, &call.terms, from, until, now)))
+}
+
+/// R81: the time before which nobody runs a call whose attempt ended `since`.
+fn paused_until(state: &impl State, tenant: &Tenant, call: &Terms, since: Time, now: Time) -> Time {
+    let until = waits::pause_end(call).filter(|_| waits::are_pauses_binding(state));
+    until.map_or(Time(0), |until| within_windows(state, tenant, call, since, until, now))
+}
+
+/// The end of a call's delay, cut to [`halfway`] for each of its open steps.
+fn within_windows(state: &impl State, tenant: &Tenant, call: &Terms, from: Time, until: Time, now: Time) -> Time {
+    let open = steps::open_ones(state, tenant, call, now);
+    open.iter().filter_map(|(step, head)| halfway(state, step, head, from)).fold(until, Time::min)
+}
+
+/// Why further attempts at a request are unlikely to end it. They still run, because the cause may go away.
+pub(crate) fn stuck(state: &impl State, tenant: &Tenant, request: &Terms, now: Time) -> Option<Held> {
+    let is_open = |step: &&Name| {
+        Standing::of(read::head(state, &step.within(tenant), now).as_deref(), now, state.globals()).is_open()
+    };
+    let is_required = |step: &&Name| {
+        request.started().iter().any(|one| one.name == **step && !one.is_optional) && request.link(**step).is_none()
+    };
+    let of_path = match request.role() {
+        Role::Call(function) => stuck_on_path(state, request, function),
+        _ => request_outcome::stuck(request),
+    };
+    of_path.or_else(|| request.path.waived.iter().filter(is_required).find(is_open).map(|step| Held::Step(*step)))
+}
+
 /// When this runner may take over a call whose steps are ready at the given time.
-pub(crate) fn turn(
+fn turn(
     state: &impl State,
     tenant: &Tenant,
     head: &Head,
@@ -97,7 +159,7 @@ pub(crate) fn unless_held(function: &Function, ready_at: Result<Time, Held>, now
 }
 
 /// Why the path that a call has taken keeps further attempts from ending it.
-pub(crate) fn stuck(state: &impl State, call: &Terms, function: &Function) -> Option<Held> {
+fn stuck_on_path(state: &impl State, call: &Terms, function: &Function) -> Option<Held> {
     if call.path.diverged.is_empty() {
         let is_restored = path::may_have_lost_path(state, call, function) && !first_effect::is_released(state, call);
         let held = is_restored.then_some(Held::Restored).or(function.progress.is_refused.then_some(Held::Code));
@@ -113,12 +175,15 @@ pub(crate) fn held_while_tried(state: &impl State, call: &Head) -> Option<Held> 
     let (function, grant) = call.terms.function.as_ref().zip(call.grant())?;
     let is_retried = matches!(call.stored, Stored::InProgress(_)) && grant.attempt > 1;
     let was_refused = function.progress.was_refused && function.progress.attempt == Some(Attempt::Unreported);
-    is_retried.then(|| stuck(state, &call.terms, function)).flatten().or(was_refused.then_some(Held::Code))
+    is_retried.then(|| stuck_on_path(state, &call.terms, function)).flatten().or(was_refused.then_some(Held::Code))
 }
 
 /// R44 and R53: whether a call stays after a failure even if no step may have acted. A worker has no caller to tell of one.
-pub(crate) fn outlasts_failure(function: &Function) -> bool {
-    function.is_stopped
+pub(crate) fn outlasts_failure(state: &impl State, terms: &Terms, option: Option<&OwnerOption>) -> bool {
+    let Role::Call(function) = terms.role() else { return false };
+    option.is_some_and(OwnerOption::keeps_call)
+        || matches!(option, Some(OwnerOption::Delayed(delay, _)) if waits::is_binding(state, *delay))
+        || function.is_stopped
         || (function.progress.is_promised && !planted!(PromiseBroken))
         || (function.runner == Runner::Worker && !planted!(WorkerFreesKey))
 }
@@ -213,6 +278,6 @@ pub(crate) fn is_idle(state: &impl State, standing: Standing<'_>) -> bool {
 }
 
 /// R80: the first of a call's `retry` steps that has asked for a person.
-pub(crate) fn asking_read(state: &impl State, tenant: &Tenant, call: &Terms) -> Option<Name> {
+fn asking_read(state: &impl State, tenant: &Tenant, call: &Terms) -> Option<Name> {
     call.reads().iter().copied().find(|read| state.load(&read.within(tenant)).is_some_and(|it| it.terms.needs_person))
 }

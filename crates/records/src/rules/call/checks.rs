@@ -29,7 +29,8 @@ use crate::{
         index::{change::amend_progress, history::add_row},
         key::{
             in_flight::{last_sent, settles_in_ms},
-            repeat::Sender,
+            repeat,
+            sender::Sender,
         },
         state::State,
     },
@@ -46,7 +47,8 @@ pub(crate) fn of_attempt(state: &impl State, claim: &Request<'_>, before: Option
 fn turn_after(state: &impl State, claim: &Request<'_>, head: &Head, now: Time) -> Turn {
     let step = &claim.claim.record;
     let sender = Sender::of_claim(state, claim, &effective(state, step)).ok();
-    let is_in_window = sender.and_then(|sender| sender.decide(state, head, now).resend_until).map(|until| now < until);
+    let is_in_window =
+        sender.and_then(|sender| repeat::decide(state, &sender, head, now).resend_until).map(|until| now < until);
     match (steps::awaits_first_run(state, step, head, now), is_in_window) {
         (true, None | Some(true)) => Turn::Run,
         (false, Some(true)) => Turn::AskOrSend,

@@ -30,7 +30,7 @@ pub fn reason(state: &impl State, record: &RecordRef, head: &Head, now: Time) ->
         return call_schedule::held(state, record, head, now);
     }
     match repeat::next_attempt(state, record, head, now)? {
-        Ok(_) => repeat::stuck(state, &record.tenant, &head.terms, now)
+        Ok(_) => calls::stuck(state, &record.tenant, &head.terms, now)
             .or_else(|| request_path::has_ended_short(state, &record.tenant, head, now).then_some(Held::Diverged)),
         Err(held) => Some(held),
     }

@@ -26,6 +26,7 @@ pub mod reads;
 pub mod released;
 pub mod replays;
 pub(crate) mod reports;
+pub(super) mod roles;
 pub mod steer;
 pub mod steps;
 pub(super) mod verdicts;

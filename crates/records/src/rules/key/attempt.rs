@@ -12,19 +12,18 @@ use super::{in_flight::last_sent, method::Declared, names};
 use crate::{
     codec::bundle,
     data::{
-        Attempt, CallClaim, Claim, ClaimOptions, EARLIER_FENCES_MAX, Effective, Feature, Fingerprints, Function,
-        Globals, Grant, Head, Indeterminate, Kind, LapseRule, Moment, Name, OnFailure, Path, Progress, ReasonTag,
-        Recovery, Request, Role, Steps, Stored, Terms,
+        Claim, ClaimOptions, EARLIER_FENCES_MAX, Effective, Feature, Fingerprints, Globals, Grant, Head, Indeterminate,
+        Kind, LapseRule, Moment, Name, OnFailure, ReasonTag, Recovery, Request, Role, Stored, Terms,
     },
     rules::{
         admin::policy::{self, effective},
-        call::{attempts, calls, checks, items, path, steps, waits},
+        call::{checks, roles, steps, waits},
         index::{
             change::{amend, change},
             history::{self, add_row},
             search,
         },
-        restore::{backup_calls, first_effect, losses, other_names, quarantine::Gap},
+        restore::{other_names, quarantine::Gap},
         state::State,
     },
 };
@@ -67,9 +66,7 @@ impl NewAttempt<'_> {
         let mut new = Head::new(claim.id.clone(), at, at, Stored::InProgress(grant.clone()));
         new.terms = match taken_over.zip(acted) {
             Some((head, grant)) => self.terms_after(state, head, grant).into(),
-            None => {
-                Terms { check: checks::of_attempt(state, self.request, None, now), ..self.first_terms(state) }.into()
-            }
+            None => self.first_terms(state).into(),
         };
         if let Some(call) = self.request.kind.call() {
             new.terms.edit(|terms| waits::add_wakes(terms, &call.wakes));
@@ -136,31 +133,19 @@ impl NewAttempt<'_> {
     /// The terms of a record in which nothing has acted yet.
     fn first_terms(&self, state: &impl State) -> Terms {
         let globals = state.globals();
-        let (Request { claim, options, kind, .. }, declared) = (self.request, self.declared);
-        let progress = |call: &CallClaim| Progress {
-            attempt: Feature::CallProgress.is_on(globals).then_some(Attempt::Unreported),
-            supports: call.supports,
-            origin: call.origin.clone(),
-            ..Progress::default()
-        };
-        Terms {
+        let (Request { claim, options, .. }, declared) = (self.request, self.declared);
+        let mut terms = Terms {
             service: options.service.clone(),
             recovery: declared.map(|declared| declared.first_attempt(self.moment.at)),
             request: options.request.clone(),
             owner: options.identities.owner_of(Name::of(&claim.record)),
             has_other_names: options.identities.has_other_names() && Feature::OtherNames.is_on(globals),
             has_own_window: declared.is_some_and(|it| it.has_own_window) && Feature::StrictRepeats.is_on(globals),
-            steps: kind.has_steps().then(Steps::default),
-            step_of: kind.step_of().map(|of| of.request),
             search: options.search.clone(),
-            each: items::first_terms(state, self.request, self.moment),
-            function: kind
-                .runner()
-                .zip(kind.call())
-                .filter(|_| declared.is_some())
-                .map(|(runner, call)| Function { progress: progress(call), ..Function::new(runner, self.moment) }),
             ..Terms::default()
-        }
+        };
+        roles::assign(state, self.request, &mut terms, self.moment);
+        terms
     }
 
     /// The terms after taking over a head whose grant may have acted.
@@ -169,31 +154,15 @@ impl NewAttempt<'_> {
         let (first, mut before) = (self.first_terms(state), Terms::clone(&head.terms));
         search::extend(&mut before.search, &first.search);
         let now = self.moment.at;
-        let check = checks::of_attempt(state, self.request, Some(head), now);
+        roles::carry_over(state, self.request, (head, grant), first.function, &mut before, self.moment);
         let recovery = self.declared.map(|declared| {
             let so_far = before.recovery.unwrap_or(declared.first_attempt(grant.granted.at));
-            let sent = if check.is_some() { checks::last_acted(state, head, now) } else { last_sent(state, head, now) };
+            let sent =
+                if before.check.is_some() { checks::last_acted(state, head, now) } else { last_sent(state, head, now) };
             let first_at =
                 if steps::is_unsent(state, &self.request.claim.record, head, now) { now } else { so_far.first_at };
             Recovery { first_at, ..declared.next_attempt(so_far, sent) }
         });
-        if let Some(steps) = &mut before.steps {
-            steps.is_incomplete = losses::may_lack_steps(state, steps, grant);
-            steps.restored_by = backup_calls::is_covered(state, head).then(|| losses::loss(state).floor);
-            // The steps may be another request's. Their own claims tell that, and list them again.
-            if before.is_inferred && !grant.fingerprints.matches(&self.request.claim.fingerprints) {
-                steps.started.clear();
-            }
-        }
-        if let Some(mut new) = first.function {
-            if before.is_call() {
-                let tenant = &self.request.claim.record.tenant;
-                new.progress = attempts::begin(state, tenant, head, new.progress.supports, now);
-            }
-            calls::take_over(state, &mut before, grant, new);
-            first_effect::decide(state, &self.request.claim.record, &mut before, self.moment);
-        }
-        let path = if Feature::Functions.is_on(globals) { path::restarted(&before) } else { Path::default() };
         let mut earlier_fences = before.earlier_fences;
         earlier_fences.extend((Feature::LateReports.is_on(globals) && grant.attempt > 0).then(|| grant.fence()));
         earlier_fences.drain(..earlier_fences.len().saturating_sub(EARLIER_FENCES_MAX));
@@ -213,8 +182,8 @@ impl NewAttempt<'_> {
             no_receipt_before: before.no_receipt_before,
             is_inferred: false,
             function: before.function,
-            path,
-            check,
+            path: before.path,
+            check: before.check,
             waits_until: None,
             each: before.each,
             needs_person: false,

@@ -22,8 +22,8 @@ use super::{
     attempt::{Change, NewAttempt},
     method::{Declared, check_enclosing},
     names::{self, Relation},
-    quota,
-    repeat::Sender,
+    quota, repeat,
+    sender::Sender,
 };
 use crate::{
     data::{
@@ -217,7 +217,7 @@ pub(crate) fn by_state<'a>(
                 _ => (Change::Takeover, grant.deadline, ReasonTag::LeaseLapsed, None),
             };
             let sender = Sender::of_claim(state, request, policy)?;
-            match sender.decide(state, head, now).runs_at.ok().filter(|_| may_repeat && !is_read_only) {
+            match repeat::decide(state, &sender, head, now).runs_at.ok().filter(|_| may_repeat && !is_read_only) {
                 Some(at) if now >= at => Decided::Grant(change, sender.declared),
                 Some(at) => in_progress(state, grant, at.since_ms(now)),
                 None => Decided::Answer(indeterminate(state, since, tag, stored, now)),

@@ -22,4 +22,5 @@ pub(super) mod quota;
 pub mod read;
 pub(crate) mod reconcile;
 pub mod repeat;
+pub(super) mod sender;
 pub mod timeline;

@@ -16,7 +16,7 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 
-use super::{cancel, completion::Completion, details, late_report::Report, quota::over_quota, read, repeat};
+use super::{cancel, completion::Completion, details, late_report::Report, quota::over_quota, read, sender};
 use crate::{
     codec::size,
     data::{
@@ -170,17 +170,14 @@ impl CurrentOwner<'_> {
 
     /// R31, R44 and R53: whether a request with steps stays after a failure.
     fn must_go_on(&self, state: &impl State, steps: &Steps, grant: &Grant) -> bool {
-        let keeps = self.option.is_some_and(OwnerOption::keeps_call)
-            || matches!(self.option, Some(OwnerOption::Delayed(delay, _)) if waits::is_binding(state, *delay));
-        losses::may_have_acted(state, steps, grant)
-            || matches!(self.stored.terms.role(), Role::Call(function) if keeps || calls::outlasts_failure(function))
+        losses::may_have_acted(state, steps, grant) || calls::outlasts_failure(state, &self.stored.terms, self.option)
     }
 
     /// The grant while its lease runs, for what an owner may do only then.
     fn running(&self, state: &impl State) -> Result<Grant, Refusal> {
         match Standing::of(Some(&self.stored), self.now(), state.globals()) {
             Standing::InProgress { grant, lapsed: false, .. } => {
-                repeat::check_window(state, self.record(), grant, &self.stored.terms)?;
+                sender::check_window(state, self.record(), grant, &self.stored.terms)?;
                 Ok((**grant).clone())
             }
             Standing::InProgress { .. } | Standing::Indeterminate { tag: ReasonTag::LeaseLapsed, .. } => {
@@ -236,7 +233,7 @@ impl CurrentOwner<'_> {
         let deadline = least.max(self.now().plus_ms(u64::from(lease_ms)));
         let before = (grant.lease_ms, grant.deadline);
         (grant.lease_ms, grant.deadline) = (lease_ms, deadline);
-        repeat::check_window(state, self.record(), grant, &self.stored.terms)?;
+        sender::check_window(state, self.record(), grant, &self.stored.terms)?;
         Ok(before != (lease_ms, deadline))
     }
 
