@@ -456,9 +456,55 @@ fn assert_downward(modules: &BTreeMap<String, String>, root: &str, layers: &[&st
     assert_no_cycle(import_graph(modules));
 }
 
+/// The module that lists what the rules of keys use of the rules of calls.
+const HOOKS: &str = "rules::call::hooks";
+
+/// The length of that list. Lower it when a hook goes, and put a new rule for calls into `rules/call`.
+const HOOKS_MAX: usize = 35;
+
+/// The name of each hook, with the path that it stands for.
+fn hooks(code: &str) -> BTreeMap<&str, String> {
+    let lines = code.lines().filter(|line| !line.is_empty());
+    let paths = lines.map(|line| line.strip_prefix("pub(crate) use super::").expect("a hook is a re-export"));
+    let paths = paths.map(|path| path.trim_end_matches(';'));
+    let named = paths.map(|path| path.split_once(" as ").unwrap_or((path, path.rsplit("::").next().unwrap_or(path))));
+    named
+        .inspect(|(path, _)| assert!(!path.contains(['{', '*']), "list one hook on each line: {path}"))
+        .map(|(path, name)| (name, format!("rules::call::{path}")))
+        .collect()
+}
+
+/// A reader who wants to know why a key can't run twice needs one folder.
+#[test]
+fn the_rules_of_keys_stand_alone() {
+    let modules = records_modules();
+    assert!(hooks(&modules[HOOKS]).len() <= HOOKS_MAX, "{HOOKS} has grown");
+    for (module, code) in modules.iter().filter(|(module, _)| module.starts_with("rules::key::")) {
+        for path in paths_named(module, code) {
+            let is_allowed = match (module.as_str(), path.split("::").nth(1)) {
+                ("rules::key::claim", Some("call")) => false,
+                ("rules::key::claim", Some("restore")) => path == "rules::restore::lost_attempt",
+                (_, Some("call")) => path == HOOKS,
+                _ => true,
+            };
+            assert!(is_allowed, "{module} imports {path}");
+        }
+    }
+    let claim = fs::read_to_string(root().join("crates/records/src/rules/key/claim.rs")).expect("a source file");
+    assert!(claim.lines().count() <= 300, "the rule for a plain claim has {} lines", claim.lines().count());
+}
+
 #[test]
 fn records_import_downward_and_form_no_cycle() {
     let mut modules = records_modules();
+    // The use of a hook counts as an import of the file that defines it.
+    let list = modules.insert(HOOKS.to_owned(), String::new()).expect("the hooks are a module");
+    let hooks = hooks(&list);
+    for code in modules.values_mut() {
+        for (_, path) in hooks.iter().filter(|(name, _)| code.contains(&format!("hooks::{name}"))).collect::<Vec<_>>() {
+            code.push_str(&format!("\nuse crate::{path};"));
+        }
+    }
     // The root of a layer only re-exports.
     modules.retain(|module, _| module.contains("::"));
     assert_downward(&modules, "", RECORDS_LAYERS);

@@ -15,6 +15,7 @@ pub(super) mod checks;
 pub(super) mod claim;
 pub mod correction;
 pub mod held;
+pub(super) mod hooks;
 pub(crate) mod items;
 pub(super) mod late_step;
 pub mod links;

@@ -17,7 +17,7 @@ use crate::{
     },
     rules::{
         admin::policy::{self, effective},
-        call::{checks, roles, steps, waits},
+        call::hooks,
         index::{
             change::{amend, change},
             history::{self, add_row},
@@ -69,7 +69,7 @@ impl NewAttempt<'_> {
             None => self.first_terms(state).into(),
         };
         if let Some(call) = self.request.kind.call() {
-            new.terms.edit(|terms| waits::add_wakes(terms, &call.wakes));
+            new.terms.edit(|terms| hooks::add_wakes(terms, &call.wakes));
         }
         // R29: running a job again doesn't tell what a lost attempt has done under another key.
         if let Some(head) = taken_over.filter(|_| new.terms.role() == Role::Key)
@@ -144,7 +144,7 @@ impl NewAttempt<'_> {
             search: options.search.clone(),
             ..Terms::default()
         };
-        roles::assign(state, self.request, &mut terms, self.moment);
+        hooks::assign_role(state, self.request, &mut terms, self.moment);
         terms
     }
 
@@ -154,13 +154,13 @@ impl NewAttempt<'_> {
         let (first, mut before) = (self.first_terms(state), Terms::clone(&head.terms));
         search::extend(&mut before.search, &first.search);
         let now = self.moment.at;
-        roles::carry_over(state, self.request, (head, grant), first.function, &mut before, self.moment);
+        hooks::carry_role_over(state, self.request, (head, grant), first.function, &mut before, self.moment);
         let recovery = self.declared.map(|declared| {
             let so_far = before.recovery.unwrap_or(declared.first_attempt(grant.granted.at));
             let sent =
-                if before.check.is_some() { checks::last_acted(state, head, now) } else { last_sent(state, head, now) };
+                if before.check.is_some() { hooks::last_acted(state, head, now) } else { last_sent(state, head, now) };
             let first_at =
-                if steps::is_unsent(state, &self.request.claim.record, head, now) { now } else { so_far.first_at };
+                if hooks::is_unsent(state, &self.request.claim.record, head, now) { now } else { so_far.first_at };
             Recovery { first_at, ..declared.next_attempt(so_far, sent) }
         });
         let mut earlier_fences = before.earlier_fences;

@@ -42,7 +42,7 @@ use crate::{
             policy::{self, effective},
             tenant::open_tenant,
         },
-        call::{call_schedule, calls, steps},
+        call::hooks,
         index::{
             change::{change, load_for_update},
             history::{self, add_row},
@@ -109,7 +109,7 @@ pub fn fate(state: &impl State, request: &Request<'_>, now: Time) -> Fate {
             Standing::InProgress { grant, .. } if !grant.ever_begun() || planted!(BegunCancelled) => {
                 staged = Some(record);
             }
-            standing if calls::is_idle(state, standing) => staged = Some(record),
+            standing if hooks::is_idle_call(state, standing) => staged = Some(record),
             Standing::Cancelled { .. } => cancelled = Some(record),
             _ => return Fate::Recorded(record),
         }
@@ -187,7 +187,7 @@ fn plan(state: &impl State, request: &Request<'_>, now: Time) -> Plan {
 
 /// A request that is known to have acted must be able to finish, and so must its steps.
 fn can_bar(state: &impl State, record: &RecordRef, terms: &Terms, now: Time) -> bool {
-    let has_acted = terms.waiting.is_some() || steps::has_finished_one(state, &record.tenant, terms, now);
+    let has_acted = terms.waiting.is_some() || hooks::has_finished_step(state, &record.tenant, terms, now);
     !has_acted && !terms.is_step() && !terms.is_barred
 }
 
@@ -260,7 +260,7 @@ fn bar(state: &mut impl State, record: &RecordRef, by: Option<&Cancellation>, mo
     new.terms.edit(|terms| terms.is_barred = true);
     add_row(state, record, &mut new, row(by, Some(grant), moment));
     change(state, record, Some(&old), Some(new), now);
-    call_schedule::schedule(state, record, now);
+    hooks::schedule_call(state, record, now);
 }
 
 /// With the fence of a `pending` grant, it reads like a person's note, which a resolver's rows don't replace.

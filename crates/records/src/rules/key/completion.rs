@@ -27,7 +27,7 @@ use crate::{
             clocks::{Clocks, evidence_start},
             policy::effective,
         },
-        call::{calls, steps},
+        call::hooks,
         state::State,
     },
 };
@@ -61,7 +61,7 @@ impl Completion<'_> {
         }
         let mut head = self.head.completed(state.globals(), self.grant, done);
         if let Role::Call(function) = self.head.terms.role() {
-            calls::complete(state, &self.record.tenant, &self.head.terms, function, &mut head, self.moment.at);
+            hooks::complete_call(state, &self.record.tenant, &self.head.terms, function, &mut head, self.moment.at);
         }
         Ok(head)
     }
@@ -80,7 +80,7 @@ impl Completion<'_> {
     pub(crate) fn prepare(self, state: &impl State) -> Result<Completed, Refusal> {
         let Self { grant, outcome, moment, .. } = self;
         if self.head.terms.has_steps() {
-            steps::check_finished(state, &self.record.tenant, &self.head.terms, moment.at)?;
+            hooks::check_steps_finished(state, &self.record.tenant, &self.head.terms, moment.at)?;
         }
         // R77
         if let Some(items) = self.head.terms.items().filter(|items| items.open > 0) {
@@ -99,7 +99,7 @@ impl Completion<'_> {
         let latest = moment.at.plus_ms(Clocks::of(state).certain_lag_ms());
         // R32 and R76: the windows of a step are set when its request finishes, and those of an item when its step is gone.
         let is_needed =
-            steps::is_needed(state, self.record, &self.head.terms, moment.at) || self.head.terms.item().is_some();
+            hooks::is_needed_step(state, self.record, &self.head.terms, moment.at) || self.head.terms.item().is_some();
         let end = |start: Time, window_s| {
             if is_needed && !planted!(StepExpires) { WHILE_OPEN } else { start.plus_s(window_s) }
         };

@@ -38,7 +38,7 @@ use crate::{
     rules::{
         admin::tenant::open_tenant,
         answers::{changed, stale},
-        call::{checks, late_step, steps},
+        call::hooks,
         index::change::{change, load_for_update, rewrite},
         obstacle,
         replay::request_outcome,
@@ -120,11 +120,11 @@ pub(crate) fn apply(
     let LostReport { fence, ref outcome, is_refusal, request: ref lost } = *report;
     let head = Report { record: &claim.record, fence, outcome, is_refusal, moment }.accept(state, &head)?;
     if head.is_none() && !is_refusal {
-        checks::note_lost_success(state, &claim.record, fence, now);
+        hooks::note_lost_success(state, &claim.record, fence, now);
     }
     let head = head.ok_or_else(stale)?;
     if let Some(of) = kind.step_of().filter(|_| lost.is_some() && head.version == moment.position) {
-        late_step::attach(state, (&claim.record, fence), &of, lost.as_ref(), moment)?;
+        hooks::attach_late_step(state, (&claim.record, fence), &of, lost.as_ref(), moment)?;
     }
     if !options.search.is_empty() {
         details::set_labels(state, &claim.record, claim.labels.as_ref(), &options.search, now);
@@ -159,7 +159,13 @@ impl Report<'_> {
         let completed = completion.store(state)?;
         let completed = change(state, record, Some(trace), Some(completed), moment.at);
         if let Some(request) = head.terms.step_of {
-            late_step::attach(state, (record, fence), &StepOf { request, fence, is_optional: false }, None, moment)?;
+            hooks::attach_late_step(
+                state,
+                (record, fence),
+                &StepOf { request, fence, is_optional: false },
+                None,
+                moment,
+            )?;
         }
         Ok(completed)
     }
@@ -172,7 +178,7 @@ impl Report<'_> {
                 // A step returns a provider's refusal like any result. The next resend tells what stands.
                 let is_resent = (terms.is_step() || terms.item().is_some())
                     && terms.recovery.is_some_and(|it| it.on_failure == OnFailure::Resend)
-                    && !steps::is_optional(state, self.record, terms, self.moment.at);
+                    && !hooks::is_optional_step(state, self.record, terms, self.moment.at);
                 let is_last_sender = terms.earlier_fences.last().is_none_or(|last| *last <= self.fence)
                     && terms.recovery.is_some_and(|it| it.ending == Ending::Released);
                 (self.is_refusal || is_resent) && grant.attempt > 0 && grant.fence() > self.fence && !is_last_sender

@@ -37,7 +37,7 @@ use crate::{
     },
     rules::{
         admin::{clocks::Clocks, policy::effective},
-        call::steps,
+        call::hooks,
         index::{change::load_for_update, reservation},
         restore::marks::Mark,
         state::State,
@@ -75,7 +75,7 @@ pub(crate) fn holder(
             best = (name, relation);
         }
     });
-    let is_listed = || request.kind.step_of().is_some_and(|of| steps::is_listed(state, &of, &claim.record, now));
+    let is_listed = || request.kind.step_of().is_some_and(|of| hooks::is_listed_step(state, &of, &claim.record, now));
     match best {
         (name, Relation::Same | Relation::Duplicate) if is_foreign_step(state, request, name, now) => {
             (name, Relation::Conflict)

@@ -30,11 +30,7 @@ use crate::{
             policy::{self, effective},
         },
         answers::{absent, changed, stale, wrong_state},
-        call::{
-            calls,
-            checks::{self, Finding},
-            correction, items, path, released, steps, waits,
-        },
+        call::hooks,
         index::{
             change::{change, load_for_update},
             history::{self, add_row},
@@ -100,7 +96,7 @@ pub(crate) fn run(
             return Ok(Answer::Changed(changed(Some(&head), now, state)));
         }
         if matches!(command.action, OwnerAction::Complete(_)) && !is_refusal {
-            checks::note_lost_success(state, &command.record, command.fence, now);
+            hooks::note_lost_success(state, &command.record, command.fence, now);
         }
         // A report that now waits has changed the head.
         return Err(stale_fence(state, command, state.load(&command.record), moment));
@@ -112,7 +108,7 @@ pub(crate) fn run(
         return Ok(owner.put(state, completed));
     }
     let is_checked = matches!(option, Some(OwnerOption::Checked(_)));
-    let finding = Finding::of(state, &owner.stored, &command.action, is_checked, is_refusal)?;
+    let finding = hooks::Finding::of(state, &owner.stored, &command.action, is_checked, is_refusal)?;
     let ending = if option.is_some_and(OwnerOption::has_ended) { Ending::Ended } else { Ending::Unknown };
     let steps = || owner.stored.terms.steps.as_ref().zip(owner.stored.grant());
     match &command.action {
@@ -132,7 +128,7 @@ pub(crate) fn run(
         OwnerAction::Checkpoint(point) => owner.checkpoint(state, point),
         OwnerAction::Complete(outcome) => owner.complete(state, outcome, is_refusal, finding, details),
         OwnerAction::Release(_) if let Some((finding, grant)) = finding.zip(owner.stored.grant()) => {
-            let mut head = checks::never_ran(&owner.stored, grant, moment);
+            let mut head = hooks::never_ran(&owner.stored, grant, moment);
             finding.record(state, command, &mut head, moment);
             Ok(owner.put(state, head))
         }
@@ -170,7 +166,7 @@ impl CurrentOwner<'_> {
 
     /// R31, R44 and R53: whether a request with steps stays after a failure.
     fn must_go_on(&self, state: &impl State, steps: &Steps, grant: &Grant) -> bool {
-        losses::may_have_acted(state, steps, grant) || calls::outlasts_failure(state, &self.stored.terms, self.option)
+        losses::may_have_acted(state, steps, grant) || hooks::outlasts_failure(state, &self.stored.terms, self.option)
     }
 
     /// The grant while its lease runs, for what an owner may do only then.
@@ -203,7 +199,7 @@ impl CurrentOwner<'_> {
 
     fn begin(&self, state: &mut impl State, lease_ms: Option<u32>) -> Result<Answer, Refusal> {
         let mut grant = self.running(state)?;
-        items::check_begin(state, self.record(), &self.stored, &grant, self.now())?;
+        hooks::check_item_may_begin(state, self.record(), &self.stored, &grant, self.now())?;
         let wanted = lease_ms.filter(|ms| *ms > 0);
         let extended = wanted.is_some() && self.extend(state, &mut grant, wanted)?;
         if grant.begun.is_some() && !extended {
@@ -239,7 +235,7 @@ impl CurrentOwner<'_> {
 
     fn checkpoint(&self, state: &mut impl State, point: &ProposedPoint) -> Result<Answer, Refusal> {
         let mut grant = self.running(state)?;
-        items::check_begin(state, self.record(), &self.stored, &grant, self.now())?;
+        hooks::check_item_may_begin(state, self.record(), &self.stored, &grant, self.now())?;
         if grant.begun.is_some() && grant.checkpoint.as_ref().is_some_and(|kept| kept.digest == point.digest) {
             return Ok(self.unchanged(state));
         }
@@ -281,7 +277,7 @@ impl CurrentOwner<'_> {
         state: &mut impl State,
         outcome: &ProposedOutcome,
         is_refusal: bool,
-        finding: Option<Finding>,
+        finding: Option<hooks::Finding>,
         details: &mut Option<&OutcomeDetails>,
     ) -> Result<Answer, Refusal> {
         if let Stored::Completed(grant, done) = &self.stored.stored
@@ -307,8 +303,8 @@ impl CurrentOwner<'_> {
         let (record, head, moment) = (self.record(), &*self.stored, self.moment);
         match head.terms.role() {
             Role::Call(function) => {
-                correction::check_result(state, &record.tenant, &head.terms, grant)?;
-                path::check_result(state, record, &head.terms, function, is_refusal, moment.at)?
+                hooks::check_uncorrected(state, &record.tenant, &head.terms, grant)?;
+                hooks::check_path(state, record, &head.terms, function, is_refusal, moment.at)?
             }
             Role::Request(_) => request_outcome::check_result(state, record, &head.terms, is_refusal, moment.at)?,
             Role::Key | Role::Step => {}
@@ -318,7 +314,7 @@ impl CurrentOwner<'_> {
         let mut head = completion.store(state)?;
         if let Some(added) = details.take() {
             details::label(&mut head, added.labels.as_ref(), &added.search);
-            head.terms.edit(|terms| waits::add_wakes(terms, &added.wakes));
+            head.terms.edit(|terms| hooks::add_wakes(terms, &added.wakes));
         }
         if let Some(finding) = finding {
             finding.record(state, self.command, &mut head, moment);
@@ -338,9 +334,9 @@ impl CurrentOwner<'_> {
             // R77: its counts must last.
             None if terms.items().is_some() => true,
             // Its request may complete without an optional step, which must then be in the queue.
-            None if steps::is_optional(state, self.record(), terms, self.now()) => true,
+            None if hooks::is_optional_step(state, self.record(), terms, self.now()) => true,
             // R61: a step that waits stays in sight, so that a person can decline it and the function cleans up.
-            None if waits && calls::is_step_of_call(state, self.record(), terms, self.now()) => true,
+            None if waits && hooks::is_step_of_call(state, self.record(), terms, self.now()) => true,
             // The receipts table speaks for every attempt. Kept open, the step would block its request's refusal.
             None if is_fenced && terms.is_step() && recovery.on_failure == OnFailure::Receipt => false,
             None => (grant.begun_before || recovery.sent_until.is_some()) && !planted!(UnknownReleased),
@@ -371,7 +367,7 @@ impl CurrentOwner<'_> {
         }
         let row = self.row(RowKind::Released, evidence);
         let mut head = history::trace(state, self.record(), &self.stored, row, Some(self.command.fence), self.moment);
-        released::keep(state, self.record(), &self.stored, &mut head, self.now());
+        hooks::keep_released_step(state, self.record(), &self.stored, &mut head, self.now());
         change(state, self.record(), Some(&self.stored), Some(head), self.now());
         Ok(Answer::Changed(absent()))
     }

@@ -31,7 +31,7 @@ use crate::{
             tenant::open_tenant,
         },
         answers::{absent, changed, not_found, wrong_state},
-        call::{calls, checks, links, released, steps, verdicts},
+        call::hooks,
         index::{
             change::{change, load_for_update},
             history::{self, add_row, merge_row},
@@ -172,7 +172,8 @@ fn store_verdict(
     let has_receipt = details.is_some_and(|it| it.receipt.is_some());
     let is_declined_by_hand = is_refusal && !has_receipt && !options.is_automatic();
     let may_reopen = matches!(command.verdict, Verdict::Completed(_)) && !options.is_automatic();
-    let reopened = released::reopened(state, &command.record.tenant, &stored, now).filter(|_| may_reopen).map(Arc::new);
+    let reopened =
+        hooks::reopened_step(state, &command.record.tenant, &stored, now).filter(|_| may_reopen).map(Arc::new);
     let is_released = reopened.is_some();
     let found = unsettled(state, reopened.unwrap_or_else(|| stored.clone()), &command.by.digest, now)?;
     let (by, terms) = (&command.by, &found.stored.terms);
@@ -188,13 +189,13 @@ fn store_verdict(
         fence: (!is_released).then(|| found.grant.fence()),
         ..Row::new(RowKind::Resolved, moment, found.grant.fence(), Some(&by.actor), Some(&command.evidence))
     };
-    let is_of_function = calls::is_step_of_call(state, &command.record, terms, now);
-    let stays_queued = is_of_function && verdicts::stays_queued(state, &command.record, terms, now);
+    let is_of_function = hooks::is_step_of_call(state, &command.record, terms, now);
+    let stays_queued = is_of_function && hooks::stays_queued(state, &command.record, terms, now);
     let mut head = match &command.verdict {
         Verdict::Completed(outcome) => {
             let (record, head, grant) = (&command.record, &*found.stored, &found.grant);
             // R55: the function would go on, perhaps with an undo, while the inner call may still act.
-            if links::awaits_inner_call(state, record, &head.terms, now) {
+            if hooks::awaits_inner_call(state, record, &head.terms, now) {
                 let detail = "the call inside this step is still open and may act; settle that call, and this step then \
                               gets its result";
                 return Err(Refusal::new(Code::WrongState, detail));
@@ -211,7 +212,7 @@ fn store_verdict(
             }
             if is_released {
                 Completion::check_size(&effective(state, record), outcome)?;
-                released::relist(state, record, head, moment);
+                hooks::relist_released_step(state, record, head, moment);
             }
             let completion = Completion {
                 record,
@@ -231,7 +232,7 @@ fn store_verdict(
         }
         Verdict::NoEffect(())
             if stays_queued
-                && steps::awaits_first_run(state, &command.record, &found.stored, now)
+                && hooks::awaits_first_run(state, &command.record, &found.stored, now)
                 && options.is_automatic() =>
         {
             return Err(Refusal::new(
@@ -242,7 +243,7 @@ fn store_verdict(
         // R48: the step stays in sight until a worker has run it.
         Verdict::NoEffect(()) if stays_queued => {
             check_no_effect(state, &command.record, &found.stored, options, now)?;
-            let mut head = checks::never_ran(&found.stored, &found.grant, moment);
+            let mut head = hooks::never_ran(&found.stored, &found.grant, moment);
             add_row(state, &command.record, &mut head, Row { fence: None, ..row.clone() });
             head
         }
@@ -274,7 +275,7 @@ fn store_verdict(
         && !is_released
         && repeat::next_attempt(state, &command.record, &found.stored, now).is_some_and(|next| next.is_err());
     if let Some(request) = terms.step_of.filter(|_| was_held && word != VerdictWord::Unknown) {
-        calls::edit(state, &request.within(&command.record.tenant), now, |function| function.start_anew(now));
+        hooks::edit_call(state, &request.within(&command.record.tenant), now, |function| function.start_anew(now));
     }
     Ok(store_decision(state, command, &stored, head, (!is_repeat).then_some(AuditKind::Resolved), moment))
 }
@@ -319,7 +320,7 @@ fn check_no_effect(
     options: &ResolverOptions,
     now: Time,
 ) -> Result<(), Refusal> {
-    verdicts::check_no_effect(state, record, head, options, now)?;
+    hooks::check_no_effect(state, record, head, options, now)?;
     if (options.is_automatic() || options.basis.is_some())
         && other_names::may_have_run_elsewhere(state, record, head, false, now)
     {

@@ -31,7 +31,7 @@ use crate::{
     data::{Ending, Feature, Head, Held, Name, OnFailure, ReasonTag, RecordRef, Recovery, Standing, Steps},
     rules::{
         admin::policy::effective_recovery,
-        call::{calls, optional, steps},
+        call::hooks,
         restore::{
             other_names,
             quarantine::{of_lost_owners, restored_at},
@@ -64,18 +64,18 @@ pub(crate) fn decide(state: &impl State, sender: &Sender<'_>, head: &Head, now: 
         return Held::Unsupported.into();
     }
     // R37: a pending cancellation holds the record, unless a step turns out to have acted.
-    if terms.is_barred && (terms.is_inferred || !steps::has_finished_one(state, tenant, &terms, now)) {
+    if terms.is_barred && (terms.is_inferred || !hooks::has_finished_step(state, tenant, &terms, now)) {
         return Held::Hold.into();
     }
     // R64 and R80.
-    if optional::is_superseded(state, sender.record, &terms) || (terms.needs_person && !terms.is_call()) {
+    if hooks::is_superseded(state, sender.record, &terms) || (terms.needs_person && !terms.is_call()) {
         return Held::Hold.into();
     }
     let (since, tag) = match standing {
         Standing::Indeterminate { since, tag, .. } => (since, tag),
         _ => (grant.deadline, ReasonTag::LeaseLapsed),
     };
-    if steps::is_held_in_vain(state, sender.record, head, now) {
+    if hooks::is_held_in_vain(state, sender.record, head, now) {
         return Repeat { runs_at: Ok(since), resend_until: None };
     }
     if matches!(standing, Standing::InProgress { .. }) && terms.recovery.is_none() && sender.may_retake {
@@ -97,9 +97,9 @@ pub(crate) fn decide(state: &impl State, sender: &Sender<'_>, head: &Head, now: 
     {
         return Held::MethodChanged.into();
     }
-    let has_check = sender.has_check && calls::is_step_of_call(state, sender.record, &terms, now);
+    let has_check = sender.has_check && hooks::is_step_of_call(state, sender.record, &terms, now);
     let may_repeat =
-        |_: &_| method != OnFailure::Hold || has_check || steps::awaits_first_run(state, sender.record, head, now);
+        |_: &_| method != OnFailure::Hold || has_check || hooks::awaits_first_run(state, sender.record, head, now);
     let Some((declared, recovery)) = sender.declared.zip(terms.recovery).filter(may_repeat) else {
         return Held::Hold.into();
     };
@@ -115,7 +115,7 @@ pub(crate) fn decide(state: &impl State, sender: &Sender<'_>, head: &Head, now: 
     }
     let ready = terms.steps.as_ref().map_or(Ok(since), |steps| ready_at(state, tenant, steps, now)).map_err(Held::Step);
     if terms.is_call() {
-        let runs_at = calls::runs_at(state, sender.record, head, sender.runner, ready, since, now);
+        let runs_at = hooks::call_runs_at(state, sender.record, head, sender.runner, ready, since, now);
         return Repeat { runs_at, resend_until: None };
     }
     let steps_ready_at = match ready {
@@ -123,12 +123,12 @@ pub(crate) fn decide(state: &impl State, sender: &Sender<'_>, head: &Head, now: 
         Err(held) => return held.into(),
     };
     // R49. A durable function paces its steps and limits their time, so an outage uses up no attempts.
-    let is_paced = (calls::is_step_of_call(state, sender.record, &terms, now) || terms.item().is_some())
+    let is_paced = (hooks::is_step_of_call(state, sender.record, &terms, now) || terms.item().is_some())
         && !planted!(OutageUsesAttempts);
     let backoff_ms = if is_paced { Some(0) } else { sender.backoff_ms(state, &recovery) };
     // R15. The whole attempt must fit into the time for which the provider remembers the key.
     let arrives_until =
-        sender.arrives_until(state, &terms).filter(|_| !steps::is_unsent(state, sender.record, head, now));
+        sender.arrives_until(state, &terms).filter(|_| !hooks::is_unsent(state, sender.record, head, now));
     let resend_until = arrives_until.map(|until| Time(until.0.saturating_sub(declared.lease_ms.into())));
     let must_not_overlap = method == OnFailure::Retry && !has_steps && !is_paced;
     let running = must_not_overlap.then(|| may_run_until(state, head, tag, recovery.ending, now));
@@ -183,7 +183,7 @@ pub fn outlook(state: &impl State, record: &RecordRef, head: &Head, now: Time) -
     // Changing the policy stops the retries that inherited their method, so it stops a resolver's resends too.
     let inherited = || effective_recovery(state, &record.tenant, Some(record.operation)).on_failure;
     let is_withdrawn = recovery.from_policy && inherited() != Some(recovery.on_failure);
-    let is_stuck = calls::stuck(state, &record.tenant, &head.terms, now).is_some();
+    let is_stuck = hooks::stuck(state, &record.tenant, &head.terms, now).is_some();
     Some(if is_withdrawn || is_stuck { Outlook { runs_at: None, resend_until: None, ..outlook } } else { outlook })
 }
 

@@ -17,7 +17,7 @@ use crate::{
             clocks::Clocks,
             policy::{effective_of, effective_recovery},
         },
-        call::steps,
+        call::hooks,
         state::State,
     },
 };
@@ -63,7 +63,7 @@ impl<'a> Sender<'a> {
             operation: None,
             runner: kind.runner(),
             supports: kind.call().map_or_default(|call| call.supports),
-            has_check: steps::settles_after_ms(state, request).is_some(),
+            has_check: hooks::settles_after_ms(state, request).is_some(),
             has_items: matches!(kind, Kind::Each(_)),
             has_other_names: names::may_run_elsewhere(state, &options.identities, &claim.record),
         };
