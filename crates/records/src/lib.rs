@@ -24,14 +24,15 @@
 //! A layer imports only those listed before it, and no files import each other in a cycle; `tests/tidy.rs` checks both.
 //! `model` is an independent reference for tests, and `spec` runs the scenarios in `testscripts`.
 //!
-//! To start reading, follow a step's claim. `driver/apply.rs` has it decoded by `codec/command.rs`, `rules/key/claim.rs`
-//! decides and grants it, `rules/call/steps.rs` checks and updates its request, and `rules/index/change.rs` writes both
-//! records.
+//! To start reading, follow the guide in [`rules::key`], which explains why a key can't run twice. Then follow a step's
+//! claim: `codec/flat.rs` tells its [kind](data::Kind), `rules/call/claim.rs` decides and grants it, `rules/call/steps.rs`
+//! checks and updates its call, and `rules/index/change.rs` writes both records.
 //!
 //! # Invariants
 //!
 //! The invariants are the manual's eight guarantees. Numbered rules make them precise, and assertions, tests and the
 //! simulation cite those numbers. Each rule stands at the top of the module that decides it: search for `- R15 `.
+//! It states what the highest feature level does. [`data::Feature`] lists the level at which each began.
 //!
 //! 1. **One owner.** A key has at most one current owner, and a different request with that key is refused.
 //!    R1, R3, R7, R11, R22 to R24 and R30.

@@ -214,6 +214,7 @@ impl Head {
     #[inline]
     pub(crate) fn completed(&self, globals: &Globals, grant: &Arc<Grant>, done: Completed) -> Self {
         let version = done.completed.position;
+        // Below level 4, a record isn't compact, and keeps its outcome until its evidence window ends.
         if !Feature::Tombstones.is_on(globals) {
             return self.moved_to(version, Stored::Completed(grant.clone(), Box::new(done)));
         }

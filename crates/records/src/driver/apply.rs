@@ -2,9 +2,13 @@
 //!
 //! # Rules
 //!
-//! - R2 an acknowledged command is never lost
-//! - R10 replicas at the same position have byte-equal logical dumps
-//! - R11 fences strictly increase; cluster time never decreases
+//! - R2 A command that was acknowledged is never lost. A caller is answered only after the command has been committed
+//!   and applied, so it may act on a grant: every later leader has that grant too.
+//! - R10 Replicas that have applied the log up to the same position have the same state, byte for byte, so any of them
+//!   can become the leader. For this reason no rule reads a clock or draws a random number: the time comes with the
+//!   entry.
+//! - R11 A later grant always has a larger fence, because a fence is the position of its claim in the log. Cluster time
+//!   never goes back, even if a new leader's clock is behind, so a lease that has lapsed stays lapsed.
 
 use semel_core::{
     id::{Position, Time},

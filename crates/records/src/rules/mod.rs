@@ -9,7 +9,8 @@
 //! | [`index`] | Writing a record with its indexes, and the expiry sweep |
 //! | `replay` | What only earlier releases reach |
 //!
-//! The folders are subjects, not layers: a claim asks all of them. No files import each other in a cycle.
+//! [`claim`] passes each claim to `key` or `call`. The rules of calls build on those of keys, which reach them only through
+//! `call/hooks.rs`. No files import each other in a cycle.
 
 pub mod admin;
 mod answers;

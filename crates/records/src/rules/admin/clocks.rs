@@ -1,4 +1,4 @@
-//! Bounds on the real time (R27, feature level 6).
+//! Bounds on the real time (R27).
 //!
 //! Cluster time ignores a step of the wall clocks, so it is late after a freeze, and it later catches up. Neither may
 //! cause a second effect. So the leader logs how far the members' clocks lead cluster time whenever that changes. As
@@ -6,9 +6,10 @@
 //!
 //! # Rules
 //!
-//! From feature level 6:
-//!
-//! - R27 a window that must not be exceeded counts the most real time that may have passed, and a wait counts the least
+//! - R27 Where the clocks leave doubt about how much time has passed, each rule takes the safe side. A window that must
+//!   not be exceeded counts the most time that may have passed, and a wait counts the least. Example: the nodes are
+//!   frozen for an hour, which cluster time misses. The provider has forgotten keys meanwhile, so that hour counts
+//!   toward a resend window.
 
 use semel_core::{id::Time, planted};
 

@@ -9,11 +9,10 @@
 //!
 //! # Rules
 //!
-//! From feature level 10:
-//!
-//! - R94 a stop lengthens every deadline after which a key may run again: evidence windows, replay windows under
+//! - R94 A stop of the whole cluster lengthens every deadline after which a key may run again, because only the wall
+//!   clocks measure a stop, and they may be wrong. Those deadlines are evidence windows, replay windows under
 //!   `run_as_new`, duplicate windows, cancellations, and the waits for an attempt that may still act. Leases, resend
-//!   windows and the deletion of results go by the clocks, because an early end of those repeats nothing
+//!   windows and the deletion of results go by the clocks, because an early end of those repeats nothing.
 
 use semel_core::{id::Time, planted};
 

@@ -2,7 +2,8 @@
 //!
 //! # Rules
 //!
-//! - R9 nothing of one tenant can be seen, probed, changed or counted by another
+//! - R9 A tenant can't read, change or count another tenant's records, nor find out whether they exist. Every record's
+//!   name starts with its tenant, and is hashed with that tenant's own key.
 
 use std::sync::Arc;
 

@@ -5,15 +5,18 @@
 //!
 //! # Rules
 //!
-//! From feature level 8:
-//!
-//! - R53 once a caller may have been told that a call goes on, no failure frees its key. One that is handed over is due
-//!   at once
-//! - R57 attempts that lapse in a row, without a new result or a late report, make a call due ever more rarely, but never
-//!   hold it. Neither this delay nor those of R56 and R61 take more than half of what is left of a resend window
-//! - R58 a call is overdue only after a day of reported failures without a new result, in which no pause counts for more
-//!   than an hour
-//! - R59 a call is held as soon as an attempt ends whose code can't succeed. It stays due, because other code may
+//! - R53 Once a caller may have been told that a call goes on, no failure frees its key, because that caller won't
+//!   retry. Example: `start` has returned, and the first step can't reach its provider. The call stays, and a worker
+//!   tries again. A call that is handed over by a process that shuts down is due at once.
+//! - R57 When attempts lapse in a row, without a new result or a late report, the call becomes due more and more
+//!   rarely. Example: a call that runs its worker out of memory would otherwise take down every worker in turn. Lapses
+//!   never hold a call, because the cause may lie elsewhere. Neither this delay nor those of R56 and R61 take more than
+//!   half of what is left of a step's resend window, since the step would need a person once that closes.
+//! - R58 A call is held as overdue after a day of reported failures without a new result. The time between two failures
+//!   counts for an hour at most, so a weekend without workers doesn't hold every open call.
+//! - R59 A call is listed for a person as soon as an attempt ends whose code can never succeed, because more attempts
+//!   would only delay the alert. Example: a deploy has changed the kind of an open step. The call stays due, so it
+//!   finishes by itself once that deploy is rolled back.
 
 use std::sync::Arc;
 

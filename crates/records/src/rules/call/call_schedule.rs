@@ -2,10 +2,10 @@
 //!
 //! # Rules
 //!
-//! From feature level 7:
-//!
-//! - R49 a call that nobody runs is due, with a backoff and without a limit on attempts, or is held for a stated reason.
-//!   A worker never creates one
+//! - R49 An open call that nobody runs is either due or held for a stated reason, so none is forgotten. Attempts are
+//!   spaced by a backoff, and their number has no limit, so an outage doesn't use them up. A worker never creates a
+//!   call: if the key was freed after the worker saw it in the queue, the caller may have been told that nothing
+//!   happened.
 
 use std::{collections::BTreeSet, sync::Arc};
 

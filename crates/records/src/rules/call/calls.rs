@@ -2,15 +2,13 @@
 //!
 //! # Rules
 //!
-//! From feature level 7:
-//!
-//! - R48 a call keeps its arguments and results while an optional step is open. After its result, only such steps run.
-//!   From level 9, its result is not recorded if a restore may have lost such a step
-//!
-//! From feature level 8:
-//!
-//! - R52 a call keeps the context of its first claim, and is granted only to an attempt that can restore it. Once it has
-//!   had a check or a wait, the attempt must support those too
+//! - R48 A call keeps its arguments and its steps' results while an optional step is open, because a worker must run
+//!   the function again to reach that step. After the call's result, only such steps run. Example: an order is answered
+//!   although its mail failed, and a worker sends the mail later. The result of an attempt that a restore has lost is
+//!   not recorded, because only another attempt can find its open optional steps.
+//! - R52 A call keeps the context of its first claim, such as the user's language, and is granted only to an attempt
+//!   that can restore it. Once the call has had a check or a wait, the attempt must support those too. Otherwise a
+//!   worker with an older SDK would run the same function differently.
 
 use std::mem::replace;
 

@@ -5,11 +5,11 @@
 //!
 //! # Rules
 //!
-//! From feature level 8:
-//!
-//! - R60 a step with a check that may have acted is granted again, but sent again only under R15. A result that the check
-//!   finds counts at once. Its "no" counts only if it began `settles_after` after the last attempt that may have acted,
-//!   and "not found" only outside the resend window. A success that contradicts it stops the call
+//! - R60 A step with a check that may have acted is granted again, to ask its provider. It may send its request again
+//!   only as R15 allows. A result that the check finds counts at once. A refusal or "not found" counts only if the
+//!   check began `settles_after` after the last attempt that may have acted, because the provider may not show a
+//!   request earlier. While the resend window is open, "not found" never counts: the step is sent again, which is safe
+//!   either way. If an earlier attempt later reports a success that the check has denied, the call stops for a person.
 
 use std::sync::Arc;
 

@@ -7,11 +7,11 @@
 //!
 //! # Rules
 //!
-//! From feature level 9:
-//!
-//! - R90 the value that a verdict gave a step can be replaced while its call is open and has lost no step, no attempt
-//!   runs, and no step has begun since that verdict. A result stays a result, and a refusal a refusal. The call is then due
-//! - R91 an attempt from before a correction records no result
+//! - R90 The value that a verdict gave a step can be replaced while nothing rests on it: the call is open and has lost
+//!   no step, no attempt runs, and no step has begun since the verdict. A result stays a result, and a refusal a
+//!   refusal. The call is then due. Example: a person types a tracking number as a number where the code expects text,
+//!   and every attempt fails on it.
+//! - R91 An attempt that began before a correction records no result, because it may have used the old value.
 
 use std::sync::Arc;
 

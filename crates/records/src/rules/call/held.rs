@@ -1,12 +1,12 @@
-//! Says why a call or an unqueued request needs a person.
+//! Says why a call or an unqueued request needs a person, and stores that a step has asked for one.
 //!
 //! # Rules
 //!
-//! From feature level 9:
-//!
-//! - R80 a step that asks for a person is not granted again, nor freed by a resolver, until a verdict or an operator's
-//!   `continue`. Its call is never freed, and is held unless the step is optional. A due call that a worker can't run
-//!   is listed for a person until an attempt begins, and stays due
+//! - R80 A step that asks for a person is not granted again, nor freed by a resolver, because it would only ask again.
+//!   That ends with a verdict or an operator's `continue`. Its call is never freed, and is held unless the step is
+//!   optional. Example: a step finds that the bank has booked another amount. A due call that a worker's SDK can't run
+//!   (R52) is listed for a person too, until an attempt begins. It stays due, because another worker may be able to run
+//!   it.
 
 use semel_core::id::{Tenant, Time};
 

@@ -5,23 +5,25 @@
 //!
 //! # Rules
 //!
-//! From feature level 9:
-//!
-//! - R75 only the running attempt of a step and of its call claims or begins an item, and none does after a stop.
-//!   If the call may lack steps, each unknown item counts as lost, as by R35
-//! - R76 a finished item is kept exactly as long as its step's record
-//! - R77 a step with items counts as an effect, and gets no result while an item is open. An item's outcome is a new
-//!   result of its call, and settling one wakes that call
-//! - R78 an outage of the provider doesn't hold the whole list. Once `limit + 2` items in a row have begun without an
-//!   outcome, each further one waits twice as long as the last. A staged item has the limit 1
-//!
-//! From feature level 10:
-//!
-//! - R95 an item can fail as a step does. One that asks for a person is held under `resend` too, and one that waits is
-//!   no failure. One that was released counts once for R78, toward a wait of 30 s at most, and a person can give it an
-//!   outcome while its step is open
-//! - R96 if a step with items has asked for a person, its grants say that an operator has continued it, until a new item
-//!   begins. The SDKs ask this way about different items that have one id
+//! - R75 Only the running attempts of a step and of its call can claim or begin an item, and none can after a stop. So
+//!   a worker that has been replaced sends no further mail. If a restore may have lost steps of the call, each unknown
+//!   item counts as lost, as a step does (R35). R79 says what becomes of those.
+//! - R76 A finished item is kept exactly as long as its step's record, whatever its own windows are. So a mailing that
+//!   takes weeks doesn't send its first mails again.
+//! - R77 A step with items counts as an effect, and gets no result while an item is open, which that result would hide.
+//!   An item's outcome counts as a new result of its call, so a long mailing with some failures doesn't become overdue
+//!   (R58). Settling an item wakes the call.
+//! - R78 An outage of the provider doesn't leave the whole list to a person. Once `limit + 2` items in a row have begun
+//!   without an outcome, each further one waits twice as long as the last. Example: the mail server times out on every
+//!   mail. With `limit=1`, three are tried at once, the fourth after 2 s, and the fifth 4 s later. A staged item counts
+//!   as one with the limit 1.
+//! - R95 An item can fail in the same ways as a step. One that asks for a person is held, even under `resend`. One that
+//!   waits is no failure, because its provider has answered. One that was released counts toward R78 only the first
+//!   time, and for a wait of 30 s at most, so a few addresses that always fail don't stall the list. A person can give
+//!   a released item an outcome while its step is open.
+//! - R96 After an operator has continued a step with items that asked for a person, its grants say so, until a new item
+//!   begins. Example: an SDK finds two different items with one id, and asks for a person. Without this, the next
+//!   attempt would find the same pair and ask again.
 
 use std::sync::Arc;
 
@@ -199,6 +201,7 @@ pub(crate) fn note_claim(state: &mut impl State, request: &Request<'_>, old: Tal
 /// A record that its owner has just suspended, if it is an item that R95 applies to.
 fn suspended(state: &impl State, record: &RecordRef) -> Option<Item> {
     let head = state.load(record).filter(|head| matches!(head.stored, Stored::Indeterminate(..)))?;
+    // Below level 10, an item's question or wait counts as any other failure.
     head.terms.item().copied().filter(|_| Feature::ItemsAsSteps.is_on(state.globals()))
 }
 

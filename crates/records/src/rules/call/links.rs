@@ -5,17 +5,15 @@
 //!
 //! # Rules
 //!
-//! From feature level 8:
-//!
-//! - R55 a call inside a call is a *link*: a step that counts as an effect, and may always run again. An attempt must reach
-//!   and finish it, unless it doesn't support links, or the step around the link has its result. Neither takes a verdict
-//!   while the inner call is open
-//! - R56 while a link and its inner call are open, the outer call is not due, except for another step's wait, and is held
-//!   if the inner one is. It is due when that one ends
-//!
-//! From feature level 9:
-//!
-//! - R68 a call that is nested as deep as the limit gets no new link
+//! - R55 A link counts as an effect, because its inner call may act. It may always run again, because that call has its
+//!   own record. An attempt must reach and finish it like any required step, unless its SDK doesn't support links, or
+//!   the step around the link already has its result. While the inner call is open, neither the link nor that step
+//!   takes a verdict: the outer function might go on to undo something that has yet to happen.
+//! - R56 While a link and its inner call are open, the outer call is not due, because an attempt could only wait again.
+//!   It becomes due when the inner call ends, or when the wait of another of its steps does. If the inner call is held,
+//!   so is the outer one.
+//! - R68 A call that is nested as deep as `NESTED_CALLS_MAX` can't make a further inner call. So a function that calls
+//!   itself without end gets an error, and doesn't fill the store.
 
 use std::{iter::successors, sync::Arc};
 

@@ -1,12 +1,14 @@
-//! Calls of durable functions, and their steps. Start at `calls` and `steps`.
+//! Calls of durable functions, and their steps. They build on the rules of keys. Start at `claim`, `calls` and `steps`.
 //!
 //! | Modules | Job |
 //! | --- | --- |
-//! | `calls`, `attempts`, `notes`, `person`, `steer`, `correction` | How an attempt starts and ends, and what an operator can change |
+//! | `claim`, `roles`, `notes`, `reports`, `verdicts` | What a claim, an owner's command and a verdict add to those of a key |
+//! | `calls`, `attempts` | How an attempt at a call starts and ends |
 //! | `steps`, `reads`, `checks`, `links`, `items`, `optional`, `released`, `late_step` | When each kind of step may run |
-//! | `call_path`, `reach`, `order`, `replays` | Keeping every attempt on the path of the earlier ones |
-//! | `call_schedule`, `waits`, `wait_events` | When a call is due |
-//! | `path`, `held` | The choice between a call and an unqueued request, by the record's [role](crate::data::Role) |
+//! | `path`, `order`, `replays` | Keeping every attempt on the path of the earlier ones |
+//! | `call_schedule`, `waits` | When a call is due |
+//! | `held`, `steer`, `correction` | Why a call needs a person, and what an operator can change |
+//! | `hooks` | All that the rules of keys use of these |
 
 pub mod attempts;
 pub mod call_schedule;

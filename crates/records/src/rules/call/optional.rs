@@ -6,10 +6,10 @@
 //!
 //! # Rules
 //!
-//! From feature level 10:
-//!
-//! - R64 a worker retries an optional step only after its call's result, if only optional steps began after it, and
-//!   nothing was declined. Otherwise a person decides: `continue` lets the call's optional steps run again
+//! - R64 A worker retries an optional step only after its call's result, if only optional steps began after it, and
+//!   neither the call nor a required step was declined. Any of those may mean that the function has undone the step.
+//!   Example: `book` fails, and `cancel` runs; retrying `book` would leave a booking. A person decides in such cases:
+//!   `continue` lets the call's optional steps run again.
 
 use semel_core::{
     id::{Tenant, Time},

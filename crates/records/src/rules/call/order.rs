@@ -5,9 +5,9 @@
 //!
 //! # Rules
 //!
-//! From feature level 8:
-//!
-//! - R54 a call's steps are ordered by when each first ended, and none changes its place
+//! - R54 A call's steps are ordered by when each first ended, and none changes its place. Later attempts get the
+//!   results in that order, so code that runs steps side by side goes the same way again. Example: two quotes race, and
+//!   the faster one is booked. A replay must not let the other win.
 
 use semel_core::{
     id::{Position, Tenant, Time},

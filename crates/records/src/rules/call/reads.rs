@@ -4,15 +4,13 @@
 //!
 //! # Rules
 //!
-//! From feature level 7:
-//!
-//! - R46 a `retry` step may run at any time until it has a result, counts as no effect, and ends with its request. A first
-//!   attempt need not claim it, but starts no later step unless its result is recorded
-//!
-//! From feature level 9:
-//!
-//! - R93 nor need a later attempt, unless a restore may have lost steps. Such a step may also bring its wait. If that is
-//!   refused, the attempt has failed
+//! - R46 A required `retry` step, called a *read*, is safe to repeat. So it may run at any time until it has a result,
+//!   counts as no effect, and needs no verdict when its call ends. A first attempt may run it without a claim, and send
+//!   the result with its next write. No later step starts unless that result is recorded, because the next attempt must
+//!   see the value on which an effect rests.
+//! - R93 A later attempt may run a read without a claim too (R46), unless a restore may have lost steps of its call.
+//!   Such a read may also report a wait instead of a result, so that a poll needs no claim of its own. If that report
+//!   is refused, the attempt counts as failed, because the call would otherwise wait for nothing.
 
 use semel_core::{
     id::Time,
@@ -46,6 +44,7 @@ fn are_taken(state: &impl State, request: &Head) -> bool {
 
 /// Whether a call has had an earlier attempt, and R93 applies.
 fn is_later(state: &impl State, call: &Head) -> bool {
+    // Below level 9, only a first attempt may run a read without a claim.
     call.grant().is_some_and(|grant| grant.begun_before) && Feature::Replays.is_on(state.globals())
 }
 

@@ -7,9 +7,9 @@
 //!
 //! # Rules
 //!
-//! From feature level 9:
-//!
-//! - R69 while a call is open, a person can give a result or a refusal to a required step of it that was released
+//! - R69 While a call is open, a person can give a result or a refusal to a required step of it that was released.
+//!   Example: an order is charged, and its carrier refuses every connection for good. Declining `ship` makes the
+//!   function refund the charge.
 
 use std::sync::Arc;
 

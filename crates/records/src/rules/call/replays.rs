@@ -6,10 +6,9 @@
 //!
 //! # Rules
 //!
-//! From feature level 9:
-//!
-//! - R92 an attempt also reaches a finished step or an open read by reporting it. Such a read has not failed while it runs,
-//!   but the call gets no result without that read's own
+//! - R92 An attempt can reach (R45) a finished step or an open read by reporting it, instead of claiming it. So a call
+//!   with 100 finished steps doesn't need 100 claims in every attempt. A read that is reported this way counts as
+//!   running, and not as failed (R44). The call gets no result until that read's own is recorded.
 
 use std::collections::BTreeSet;
 

@@ -2,9 +2,9 @@
 //!
 //! # Rules
 //!
-//! From feature level 7:
-//!
-//! - R50 a stopped call starts no step and records no result, and only an operator lets code skip one
+//! - R50 A call that an operator has stopped starts no step and records no result, until an operator continues it. Only
+//!   an operator can let the code skip a step that an earlier attempt began (R45), because the store can't tell a
+//!   removed step from a renamed one.
 
 use semel_core::refusal::Refusal;
 

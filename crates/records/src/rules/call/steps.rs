@@ -11,20 +11,24 @@
 //!
 //! # Rules
 //!
-//! From feature level 6, for a request with steps:
-//!
-//! - R30 only the request's running attempt starts a step
-//! - R31 the request may run again at once, and only in steps. Once a step may have acted, nothing frees it; while none
-//!   may have, it needs no verdict
-//! - R32 a finished step keeps its result for as long as its request is open
-//! - R33 while a required step is running or held, the request gets no further attempt. An attempt in which one has failed
-//!   starts no new step until that one has a result. From level 7, it must also claim that result, before an outcome too
-//! - R34 the request completes only when no required step is open, and an optional step that it has left behind is not freed.
-//!   While the request is open, an optional step that has only been released may run, under `hold` too
-//!
-//! From feature level 8, for durable functions:
-//!
-//! - R63 a step's resend window begins with its first attempt that may have acted
+//! - R30 A step starts only with the fence of its request's running attempt. Otherwise a process that has lost its
+//!   lease could start steps beside the one that has taken over.
+//! - R31 A request with steps has no effect outside of them, so it may run again at once, but only as a request with
+//!   steps. Once a step may have acted, nothing frees the request, because a fresh run would repeat that step. While no
+//!   step may have acted, a failure needs no verdict.
+//! - R32 A finished step keeps its result for as long as its request is open, whatever its own windows are. Example: an
+//!   order is charged, and then held for a month. When it goes on, the charge must be replayed and not run again.
+//! - R33 While a required step is running or held, its request gets no further attempt, which could only wait for that
+//!   step. An attempt in which a required step has failed starts no new step, and records no outcome, until it has
+//!   claimed that step's result. Example: a charge times out, and the code falls back to a second provider. That step
+//!   is refused, because the first charge may have gone through.
+//! - R34 A request completes only when none of its required steps is open, so that its outcome hides no unknown effect.
+//!   An optional step that it has left behind for good can't be freed, because nothing would run it again. While the
+//!   request is open, an optional step whose attempts were all released may run again even under `hold`, because it has
+//!   never acted.
+//! - R63 A step's resend window begins with its first attempt that may have acted, because the provider can't forget a
+//!   key that it has never seen. Example: a mail server refuses connections for two days. The mail is still sent
+//!   afterwards, although its window is a day.
 
 use std::sync::Arc;
 
@@ -315,6 +319,7 @@ pub(crate) fn awaits_first_run(state: &impl State, step: &RecordRef, head: &Head
 
 /// R63: whether a step's resend window has yet to begin.
 pub(crate) fn is_unsent(state: &impl State, step: &RecordRef, head: &Head, now: Time) -> bool {
+    // Below level 8, the window begins with the first attempt, even if that was released.
     Feature::OptionalSteps.is_on(state.globals()) && awaits_first_run(state, step, head, now)
 }
 

@@ -1,25 +1,25 @@
-//! Says when the delays that a call's steps have asked for are over (R61, R62 and R81). `wait_events` stores them.
+//! The delays that a call's steps ask for: when each is over, and what ends one early.
+//!
+//! A step *waits* if its provider has no outcome yet. It *pauses* if it has failed, and its provider has said when to try
+//! again. A waiting call is stored as an indeterminate one that is due later.
 //!
 //! # Rules
 //!
-//! From feature level 8:
-//!
-//! - R61 a call whose attempt ends with a wait is due when the first of its steps can go on, and doesn't count as
-//!   indeterminate until then. Its key is never freed or cancelled. After 28 days without a new result, it is overdue
-//!
-//! From feature level 9:
-//!
-//! - R81 a step whose provider has asked for a pause doesn't run before its end, whoever asks, and its call is not freed.
-//!   The pause takes at most half of what is left of a resend window. A wake or an operator's `continue` ends it
-//!
-//! From feature level 8:
-//!
-//! - R62 after a wake, every waiting step looks once more, also if its attempt was running. So it does after a new label
-//!   and after a restore, which may have missed one. A wake shortens nothing but a wait, a backoff and R81's pause
-//!
-//! From feature level 9:
-//!
-//! - R82 each value that a label has had wakes its call until that has nothing left to do, and is new only once
+//! - R61 A call whose attempt ends with a wait is due when the first of its waiting steps can go on. Until then it
+//!   doesn't count as indeterminate, because nothing is wrong. Example: a bank transfer is pending for three days, and
+//!   raises no alert. The key is never freed or cancelled, because the caller may have acted on the wait's data. After
+//!   28 days without a new result, the call is held as overdue.
+//! - R62 After a wake, every waiting step looks once more, even if the wake came while the attempt was running.
+//!   Example: a webhook arrives just after the step has seen "pending", and before its wait is stored. The steps also
+//!   look again after a new label and after a restore, because a wake may have been missed then. A wake shortens only a
+//!   wait, a backoff and a pause (R81), and never a delay that guards against a second effect.
+//! - R81 When a provider asks for a pause, its step doesn't run before the end of it, whether a worker or a caller
+//!   asks. The call is not freed meanwhile, because a free key would forget the pause. Example: after
+//!   `Retry-After: 60`, a user who clicks again doesn't reach the provider. The pause takes at most half of what is
+//!   left of a resend window. A wake or an operator's `continue` ends it.
+//! - R82 Every value that a label has had wakes its call, until the call has nothing left to do. Example: a call sets
+//!   `payment` to the id of a first payment, and then to that of a second. A late webhook for the first still wakes it.
+//!   A value counts as a new label (R62) only once, so a replay that sets it again doesn't cut every wait short.
 
 use std::sync::Arc;
 

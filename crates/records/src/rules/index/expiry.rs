@@ -2,7 +2,8 @@
 //!
 //! # Rules
 //!
-//! - R14 from feature level 4, the sweep deletes an outcome when its replay window ends
+//! - R14 The sweep deletes an outcome when its replay window ends, because it takes space and may hold personal data.
+//!   The rest of the record stays until the evidence window ends, so that a late retry is still refused (R5).
 
 use std::sync::Arc;
 

@@ -8,9 +8,9 @@
 //!
 //! # Rules
 //!
-//! From feature level 9:
-//!
-//! - R67 while a link is open, both windows of its inner call stand still, and its result can't be forgotten
+//! - R67 While a link is open, the replay and evidence windows of its inner call stand still, and its result can't be
+//!   forgotten. Example: the inner call finishes, and the outer one is held for a month. If the inner record had
+//!   expired by then, the outer call would run it again.
 
 use semel_core::{
     id::{Position, Time},

@@ -5,11 +5,14 @@
 //!
 //! # Rules
 //!
-//! - R8 counters equal a recount; admission holds at every position
-//! - R12 every head with a next deadline has exactly one deadline entry, at it: in progress the lease; staged and
-//!   lapsed its evidence end; compact with an outcome its replay end; otherwise completed its evidence end; trace its
-//!   end; a finished item its next check. Indeterminate and lapsed `retake` heads have none. An end that the sweep has
-//!   found lengthened by a stop (R94) has its entry at the head's `recheck_at`
+//! - R8 The counters of a tenant and of an operation always equal a recount of their records. A claim is checked
+//!   against them when it is applied, and not when it is proposed, so two claims can't both take the last place of a
+//!   quota.
+//! - R12 A head that will change with time has exactly one entry in the deadline index, at the time of that change, so
+//!   the sweep finds what is due without reading other records. That time is the end of a running lease, of a stored
+//!   outcome's replay window, of the evidence window or of a trace, or the next check of a finished item. If a stop has
+//!   lengthened it (R94), the entry moves to the head's `recheck_at`. An indeterminate record has no entry, and neither
+//!   has a lapsed `retake` lease, because only a command ends those.
 
 pub(super) mod change;
 pub(crate) mod expiry;

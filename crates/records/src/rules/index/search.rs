@@ -1,4 +1,4 @@
-//! The search index (feature level 6, invariant R38): from a keyed hash of a label's value to the records that have it.
+//! The search index (R38): from a keyed hash of a label's value to the records that have it.
 //!
 //! A record lists its terms, and each has one entry. An entry is a reservation under a fixed operation hash, so it is
 //! backed up, counted and deleted with its tenant like any other. Its record hash starts with the term, so the entries
@@ -6,9 +6,8 @@
 //!
 //! # Rules
 //!
-//! From feature level 6:
-//!
-//! - R38 each search term of a record has an index entry, which goes with the record or when that is forgotten
+//! - R38 Each search term of a record has an entry in the index, which is deleted with the record, or when the record
+//!   is forgotten. So a search finds every record that has the label, and an erased label leaves nothing behind.
 
 use std::sync::Arc;
 

@@ -8,16 +8,16 @@
 //!
 //! # Rules
 //!
-//! From feature level 6:
-//!
-//! - R36 a key is cancelled only if nothing may have acted under any of its names, nor been lost by a restore
-//! - R37 within its evidence window, no request is granted or begins under a name of a cancelled key, nor while its
-//!   cancellation is pending
-//!
-//! From feature level 7:
-//!
-//! - R40 after "cancelled" or "no effect", nothing has acted or will act under that answer. If the answer rested on a
-//!   wrong statement, a reported success takes it back, for the step's request too
+//! - R36 A key is cancelled only if nothing may have acted under any of its names, and no restore may have lost an
+//!   attempt at it. The caller takes "cancelled" to mean that the request never ran, and may send it again under a new
+//!   key.
+//! - R37 Until its evidence window ends, no request is granted or begins under any name of a cancelled key. The same
+//!   holds while the cancellation is pending. Example: a client gives up on a slow request and cancels its key. When
+//!   the request arrives after all, it is refused.
+//! - R40 The answers "cancelled" and "no effect" promise that nothing has acted or will act. If one rested on a wrong
+//!   statement, an attempt's report of its success takes it back, so that the store never hides an effect that it knows
+//!   of. Example: a person finds no charge and frees the key, and the slow attempt then reports its charge. The record
+//!   is completed. If it is a step, its request is reopened too.
 
 use std::sync::Arc;
 

@@ -1,14 +1,18 @@
-//! Decides a claim and grants it. Deciding only reads, so the service asks first, and keeps a claim that would change
-//! nothing out of the log.
+//! Decides the claim of a plain key, and grants it. Calls, steps and items reuse the same three stages: `check_address`,
+//! `by_relation` and `by_state`.
 //!
 //! # Rules
 //!
-//! - R1 at most one owner (one live fence) per record; under `hold` at most one effect is permitted between two
-//!   statements that none happened (`no_effect`, release)
-//! - R5 within the evidence window, expired never becomes new, unless the policy in force at the claim says `run_as_new`.
-//!   An unknown key that was first sent before that window is refused, because it may have been forgotten. From level 10,
-//!   its age leaves out what cluster time is ahead of every clock, as after a start with a wrong one that was corrected
-//! - R7 another fingerprint is a conflict in every state of a record that exists
+//! - R1 A record has at most one owner: the attempt with its latest fence. While that attempt's lease runs, other
+//!   claims are told to wait. Under `hold`, an effect that may have begun is permitted again only after somebody has
+//!   stated that it didn't happen, by a release or by the verdict `no_effect`.
+//! - R5 After its replay window, a key is refused as expired until its evidence window ends, so that a late retry
+//!   doesn't run again. Only a policy that says `run_as_new` at the time of the claim lets it run. An unknown key is
+//!   refused too if it was first sent more than an evidence window ago, because the store may have run and forgotten
+//!   it.
+//! - R7 A claim whose fingerprint differs from its record's is a conflict, in whatever state the record is. Example: a
+//!   client reuses the key of a payment of 10 euros for one of 20. Replaying the first outcome would report a payment
+//!   that never ran.
 
 use std::sync::Arc;
 
@@ -270,6 +274,8 @@ fn is_too_old(state: &impl State, claim: &Claim, policy: &Effective, now: Time) 
         let (_, wanted_s) = policy.windows_s(claim.replay_s, claim.evidence_s);
         let evidence_s = if claim.evidence_s.is_some() { wanted_s } else { u32::MAX };
         let evidence_s = evidence_s.min(policy.evidence_s_at(first_sent_at));
+        // After a start with a wrong clock, cluster time may be ahead of every clock. Below level 10, that counts as
+        // age.
         let ahead_ms =
             if Feature::AgeByClocks.is_on(state.globals()) { Clocks::of(state).certain_lead_ms() } else { 0 };
         first_sent_at.plus_s(evidence_s).plus_ms(ahead_ms) < now

@@ -2,12 +2,14 @@
 //!
 //! # Rules
 //!
-//! - R4 a completed outcome never changes, except by R90
-//! - R13 a window promised is never shortened
-//!
-//! From feature level 9:
-//!
-//! - R89 a completed record keeps whether its outcome is a refusal, for as long as it exists
+//! - R4 A recorded outcome never changes, because a caller may already have acted on it. Completing a record again with
+//!   the same outcome succeeds, and with another one is refused. The exception is the correction of a verdict's value
+//!   (R90).
+//! - R13 A window that a claim was promised is never shortened, because its caller may plan its retries by it. Example:
+//!   a key is claimed under a replay window of a day, and the policy is lowered to an hour while it runs. Its outcome
+//!   is still replayed for a day.
+//! - R89 A completed record keeps whether its outcome is a refusal, even after the outcome itself is deleted. The rules
+//!   can't read an encrypted outcome, and need to know this for R64 and R90.
 
 use std::sync::Arc;
 

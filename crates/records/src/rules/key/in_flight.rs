@@ -2,10 +2,11 @@
 //!
 //! # Rules
 //!
-//! From feature level 5, for records that declare `on_failure` or a service:
-//!
-//! - R19 `no_effect` waits `effect_ms_max` for every attempt that may be in flight, even if its handler has ended, and
-//!   for a resolver that may have resent the request. So does a person's refusal of a durable function's step
+//! - R19 The verdict `no_effect` is refused until `effect_ms_max` after the last time at which an attempt, or a
+//!   resolver's resend, may have sent something. That holds even if the handler has ended. Example: a request times
+//!   out, and a person looks at once and finds no charge. The provider processes it a second later, so freeing the key
+//!   would charge twice. A person who declines a step of a call waits as long, because the function may answer with a
+//!   fallback.
 
 use semel_core::{id::Time, planted};
 

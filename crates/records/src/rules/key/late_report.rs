@@ -5,15 +5,14 @@
 //!
 //! # Rules
 //!
-//! From feature level 6:
-//!
-//! - R25 the success of an earlier attempt at a record's request completes the record, at once or when the running
-//!   attempt fails, also across a restore; a fence that was never granted for it reports nothing
-//!
-//! From feature level 7:
-//!
-//! - R41 an earlier attempt's refusal, its response to fewer steps, or its result of a required `resend` step is not
-//!   recorded once a later attempt may have acted. From level 8, a restore may have lost that one, if the request has steps
+//! - R25 The success of an earlier attempt completes the record, although that attempt has lost its fence, because its
+//!   effect has happened. If another attempt is running, the report waits, and counts once that attempt fails. This
+//!   also holds for an attempt whose grant a restore has lost. A fence that was never granted for the request reports
+//!   nothing. Example: a handler outlives its lease and then succeeds. Its report spares a person the look-up.
+//! - R41 An earlier attempt's outcome is not recorded if a later attempt may have done something that it doesn't tell.
+//!   That applies to a refusal, to the outcome of a request whose later attempt has started further steps, and to the
+//!   result of a required `resend` step. Example: the first attempt reports "card declined" late, when the second may
+//!   have charged the card. For a request with steps, the later attempt may also be one that a restore has lost.
 
 use std::sync::Arc;
 
@@ -87,6 +86,7 @@ pub(crate) fn apply(
         return Err(stale());
     }
     // R48: an optional step may have been left open, and only another attempt can list it again.
+    // Below level 9, such a result is recorded.
     let may_lack_steps =
         kind.call().is_some() && report.fence.0 < loss(state).floor.0 && Feature::LostCalls.is_on(state.globals());
     let head = match (&head, standing.present().filter(|_| relation != Relation::Conflict && !is_overruled)) {
@@ -190,6 +190,7 @@ impl Report<'_> {
                 request_outcome::is_outdated(state, &record.tenant, head, listed, fence, is_refusal, moment.at)
             }
         };
+        // Below level 7, every late outcome is recorded.
         has_later && Feature::LateEvidence.is_on(state.globals()) && !planted!(LateRefusalRecorded)
     }
 

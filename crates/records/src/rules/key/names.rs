@@ -6,21 +6,20 @@
 //!
 //! # Rules
 //!
-//! From feature level 5, for claims with former identities:
-//!
-//! - R22 a claim starts a new record only if none of its names has or points to one
-//! - R23 a reserved name answers for its record as long as that exists, and blocks nothing afterwards. From level 9,
-//!   a guest's reservation answers a user's claim even if users share that name
-//! - R24 a former fingerprint never matches a record that has a higher scheme
-//!
-//! From feature level 6:
-//!
-//! - R28 a name answers only for the user and the request that it was taken for
-//!
-//! From feature level 7:
-//!
-//! - R39 no call shows or ends another user's request, whichever name leads to it. From level 9, what is stored under a
-//!   hashed id doesn't count for the user who has that hash as an id, unless a new record would displace it
+//! - R22 A claim starts a new record only if none of its names has a record, or is reserved for one. Example: a deploy
+//!   renames `pay` to `charge`. A retry lists both names, finds the outcome under `pay`, and doesn't run again.
+//! - R23 A claim reserves its other names for its record. Each of them answers for that record as long as it exists,
+//!   and blocks nothing afterwards. Example: during a rolling deploy, new code runs a key as `charge`, and the retry
+//!   reaches old code, which knows only `pay`. A guest's reservation also answers a user's claim under a name that
+//!   users share, because it may be that user's request from before the route had a login.
+//! - R24 A fingerprint of a former scheme doesn't match a record that has one of a higher scheme. The former scheme may
+//!   overlook a field, so two different requests could look equal in it.
+//! - R28 A name answers only for the user and the request that it was taken for, because one name can come about in
+//!   several ways. Example: a name is reserved for a record, which expires, and another request reuses that record's
+//!   key. The reservation doesn't lead to the new request. Nor does one user's reservation answer another user.
+//! - R39 No claim, read or cancellation shows or ends another user's request, whichever name leads to it. Example:
+//!   Ann's id is stored as its hash, and another user picks that hash as their own id. What is stored for Ann doesn't
+//!   count for that user. If a new record of theirs would displace hers, they get a conflict.
 
 use std::sync::Arc;
 
@@ -296,6 +295,7 @@ fn follows(state: &impl State, identity: &Identity, holder: &Holder) -> bool {
         // A guest's record counts under a name that users share, so its reservation does too. It may be this user's
         // request from before the route had a principal. Below level 6, a user's reservation looks like a guest's.
         (NameOwner::User(_), NameOwner::Named) if identity.shared && !holder.is_unbound() => {
+            // Below level 9, no such reservation counts.
             Feature::GuestNames.is_on(state.globals())
         }
         _ => !identity.shared,

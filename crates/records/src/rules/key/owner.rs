@@ -2,11 +2,12 @@
 //!
 //! # Rules
 //!
-//! - R3 a fence other than the current one changes nothing, except by R25
-//!
-//! From feature level 5, for records that declare `on_failure` or a service:
-//!
-//! - R16 once an attempt or a resolver's resend may have acted, another attempt's release frees nothing
+//! - R3 A command with any fence but the record's current one is refused, and noted in its history. Otherwise an owner
+//!   that has been replaced could free the key while its successor runs. The exception is the report of a success
+//!   (R25).
+//! - R16 A release speaks only for its own attempt. If an earlier attempt or a resolver's resend may have acted, the
+//!   record stays indeterminate. Example: the first attempt times out at the provider, and the second can't connect and
+//!   releases. The first may still have charged the card, so the key must not become free.
 
 use std::sync::Arc;
 

@@ -2,11 +2,12 @@
 //!
 //! # Rules
 //!
-//! - R6 an indeterminate record becomes claimable only by a `no_effect` verdict (or the owner's own release), or by R15
-//!
-//! From feature level 5, for records that declare `on_failure` or a service:
-//!
-//! - R18 a resolver settles only the records of the services that it names
+//! - R6 A record whose outcome is unknown never becomes free just because time passes, since its effect may have
+//!   happened. It can be claimed again only after the verdict `no_effect`, after its owner's release, or by the method
+//!   that it declared (R15). Example: a handler charges a card and crashes. Under `hold`, every retry is told
+//!   `indeterminate` until a person has looked at the provider.
+//! - R18 A resolver settles only the records of the services that it names. It asks its own provider or database, which
+//!   has never heard of another service's request, and would wrongly report "no effect".
 
 use std::sync::Arc;
 

@@ -8,18 +8,23 @@
 //!
 //! # Rules
 //!
-//! From feature level 5, for records that declare `on_failure` or a service:
-//!
-//! - R15 a further attempt is a takeover: same record, request and checkpoint, and a larger fence. Under `resend` it
-//!   fits into `resend_for` from the first attempt; under `retry` it waits for the handler before it, though not for
-//!   that handler's calls; under `hold` there is none, except by R34
-//! - R17 an attempt is recovered only by the method that it declared, and not by another service;
-//!   a missing receipt frees only `receipt` attempts
-//! - R20 failed attempts are spaced by a backoff, and after `attempts_max` of them the record is held
-//!
-//! From feature level 6:
-//!
-//! - R26 a request is sent again only if the record's settings, the sender's and the policies of both names allow it
+//! - R15 A further attempt takes the record over: it keeps the request and the checkpoint, and gets a larger fence. The
+//!   record's method says when that is safe. Under `resend`, the provider ignores a repeat only while it remembers the
+//!   key, so the whole attempt must fit into `resend_for`, counted from the first attempt. Under `retry`, the effect
+//!   may be repeated, but two handlers must not run at once, so the attempt waits until the last handler has ended or
+//!   has had `effect_ms_max` to do so. It doesn't wait for the requests that this handler sent. Under `hold` there is
+//!   no further attempt, except of a step that has never acted (R34) or that has a check (R60).
+//! - R17 A failed attempt is repeated only by the method that it declared itself, and not by another service, because a
+//!   repeat is safe only if both attempts keep the same promise. Example: an attempt under `hold` may have sent no
+//!   downstream key, so a retry under `resend` would charge again, and is refused. Likewise, a missing receipt proves
+//!   something only about an attempt that declared `receipt`.
+//! - R20 Failed attempts are spaced by a delay that doubles, and after `attempts_max` of them the record is held for a
+//!   person. So a request that always fails doesn't load its provider for ever. The steps of a call are paced by that
+//!   call instead (R49).
+//! - R26 A request is sent again only if all settings that apply allow it: those stored in the record, those of the new
+//!   claim, and today's policies of the record's operation and of the claim's. Example: an operator learns that the
+//!   provider remembers keys for an hour and not for a day, and lowers the policy's `resend_for_s`. That also stops the
+//!   resends of open records that took their window from the policy.
 
 use semel_core::{
     id::{Tenant, Time},

@@ -106,6 +106,7 @@ impl<'a> Sender<'a> {
     pub(super) fn arrives_until(&self, state: &impl State, terms: &Terms) -> Option<Time> {
         let recovery = terms.recovery.filter(|recovery| recovery.on_failure == OnFailure::Resend)?;
         let mut window_s = recovery.resend_for_s.min(self.declared?.resend_for_s);
+        // Below level 6, a policy doesn't shorten the window of an open record.
         if !terms.has_own_window && Feature::StrictRepeats.is_on(state.globals()) && !planted!(OldWindowOffered) {
             window_s = self.policies(state).filter_map(|policy| policy.resend_for_s).fold(window_s, u32::min);
         }

@@ -4,10 +4,10 @@
 //!
 //! # Rules
 //!
-//! From feature level 7:
-//!
-//! - R47 in other requests with steps, a failed step runs again only once all that started after its failure are reached,
-//!   and R45 applies to new steps once an attempt has been seen to diverge
+//! - R47 A failed step of an unqueued request runs again only after the attempt has reached every step that started
+//!   after its failure, because one of those may be its fallback. Example: `charge_a` fails, and the handler runs
+//!   `charge_b`. If a retry ran `charge_a` first, the customer would pay twice. R45 applies to such a request only once
+//!   an attempt has been seen to diverge.
 
 use semel_core::{id::Time, refusal::Refusal};
 

@@ -63,6 +63,7 @@ pub(crate) fn is_outdated(
 
 /// R41: whether a restore may have lost an attempt that came after the one with this fence.
 pub(crate) fn may_precede_lost_attempt(state: &impl State, fence: Fence) -> bool {
+    // Below level 8, only the attempts that the store knows count.
     fence.0 < loss(state).floor.0 && Feature::SafeRestores.is_on(state.globals())
 }
 

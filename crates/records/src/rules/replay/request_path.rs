@@ -102,6 +102,7 @@ fn seen_error(name: Name) -> Failed {
 /// R33: notes that the owner of a required step has reported its failure. A verdict or a late report can give the step
 /// a result while the handler acts on the error. A durable function needs no note, because the error ends its attempt.
 pub(crate) fn note_error(state: &mut impl State, step: &RecordRef, fence: Fence, now: Time) {
+    // Below level 7, it is enough that the step has a result, whether or not the attempt has claimed it.
     let head = read::head(state, step, now).filter(|_| Feature::Functions.is_on(state.globals()));
     let standing = Standing::of(head.as_deref(), now, state.globals());
     let Some((head, grant)) = standing.present().filter(|_| standing.word() != StateWord::InProgress) else { return };

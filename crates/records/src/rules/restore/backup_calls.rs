@@ -6,12 +6,12 @@
 //!
 //! # Rules
 //!
-//! From feature level 9:
-//!
-//! - R86 once the operator has stated that no call of the backup has acted, finished or been cancelled in the gap, none has
-//!   lost a step, and a worker runs each whose caller was told that it goes on
-//! - R87 that statement covers no call that the backup lacks, that an earlier gap may have affected, or of which a lost
-//!   attempt has left evidence
+//! - R86 The operator can state that no call of the backup has acted, finished or been cancelled in the gap. Those
+//!   calls then count as having lost no step, and a worker runs each whose caller was told that it goes on (R53).
+//!   Example: all workers were stopped before the last backup, so thousands of waiting calls need no decision each.
+//! - R87 That statement covers only what the operator can know. It doesn't cover a call that the backup lacks, one that
+//!   the gap of an earlier restore may have affected, or one for which a receipt or a late report shows that a lost
+//!   attempt did act.
 
 use semel_core::{
     id::{Fence, Position, Time},

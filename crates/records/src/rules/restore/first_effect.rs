@@ -6,10 +6,10 @@
 //!
 //! # Rules
 //!
-//! From feature level 8:
-//!
-//! - R65 a call that may have been lost waits before its first effect, if its function has had a step that would hold it
-//!   later. It goes on as under R51, or as a new call once the operator has stated that every lost request is recorded
+//! - R65 A call that a restore may have lost waits before its first effect, if its function is known to have a step
+//!   that would hold it later. Otherwise every new order in a quarantine would be charged, and then be held before it
+//!   ships. The call goes on as R51 says, or as a new call once the operator has stated that every lost request is
+//!   recorded.
 
 use super::{backup_calls, losses::loss, marks::Mark};
 use crate::{

@@ -2,9 +2,9 @@
 //!
 //! # Rules
 //!
-//! From feature level 6, for a request with steps:
-//!
-//! - R35 if a restore may have lost an attempt, each unknown step counts as lost, also after the quarantine
+//! - R35 If a restore may have lost an attempt at a request, each of its steps that the store doesn't know counts as a
+//!   lost attempt (R21), even after the quarantine has ended. Example: the backup has an order that is only charged.
+//!   The lost cluster may have shipped it too, so the step `ship` is held and not run.
 
 use semel_core::{
     id::{Fence, Time},

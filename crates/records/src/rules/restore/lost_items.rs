@@ -7,11 +7,10 @@
 //!
 //! # Rules
 //!
-//! From feature level 10:
-//!
-//! - R79 a call that reaches an item which a restore may have lost is held until an operator decides: either such items
-//!   run, with those that were running at the backup, or each is held. A further restore needs a further decision. An
-//!   item under `resend` needs none in the first half of its window, because the provider ignores a repeat
+//! - R79 A call that reaches an item which a restore may have lost is held until an operator decides, once for all of
+//!   its items. Either they run, together with those that were running at the backup, or each of them is held. A
+//!   further restore needs a further decision. An item under `resend` needs none in the first half of its window,
+//!   because the provider ignores a repeat.
 
 use semel_core::{
     id::Time,
@@ -50,6 +49,7 @@ pub(crate) fn ask(state: &mut impl State, of: &StepOf, item: &Request<'_>, gap: 
     let window_s = item.options.resend_for_s.filter(|_| item.options.on_failure == Some(OnFailure::Resend));
     let is_resent = gap.start.zip(window_s).is_some_and(|(start, window_s)| now < start.plus_s(window_s / 2));
     let is_decided = state.load(&call).is_some_and(|head| decision(state, &head) == Some(UnknownItems::Hold));
+    // Below level 10, nobody is asked, and each unknown item is held.
     if is_resent || is_decided || !Feature::ItemsAsSteps.is_on(state.globals()) {
         return Ok(());
     }

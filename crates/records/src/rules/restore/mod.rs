@@ -1,5 +1,6 @@
 //! The commands that start a quarantine after a restore or a disk rollback, and that end it.
 //!
+//! A claim enters at `lost_attempt`.
 //! `quarantine` and `losses` say what may be lost, `other_names`, `first_effect` and `receipts` what follows for a request,
 //! and `marks` remembers what they need to know. `revocation` repeats what lost writes have revoked,
 //! `backup_calls` releases the calls that have lost nothing, and `lost_items` asks about the items of the others.

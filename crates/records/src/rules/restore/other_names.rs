@@ -2,9 +2,10 @@
 //!
 //! # Rules
 //!
-//! From feature level 6:
-//!
-//! - R29 if a lost attempt may have had another downstream key, nothing that goes by this one repeats or frees the request
+//! - R29 After a restore, a request with several names may have run under any of them, and each name has its own
+//!   downstream key. So such a request is neither sent again nor freed on evidence that goes by its current downstream
+//!   key. Example: the lost cluster ran it as `pay`, and it is now claimed as `charge`. The provider would take a
+//!   resend for a new request, and a look-up would find nothing. A person must search by the request's content.
 
 use semel_core::{id::Time, planted};
 

@@ -2,15 +2,15 @@
 //!
 //! # Rules
 //!
-//! From feature level 5:
-//!
-//! - R21 in quarantine, a key that the backup lacks counts as a failed attempt with the claim's method, which began
-//!   at the gap's start and renewed its lease until the gap's end, unless the request was created after the gap
-//!
-//! From feature level 8:
-//!
-//! - R66 the end of a quarantine doesn't count for an unknown request that may repeat a lost one under another name: within
-//!   its duplicate window after the gap, and for a day if it is being renamed, unless that statement covers its names
+//! - R21 A restored backup lacks the keys that ran after it was taken. So in a quarantine, an unknown key is stored as
+//!   a failed attempt with the claim's own method, and is repeated only if that method allows it. The attempt is taken
+//!   to have begun at the start of the gap, and to have renewed its lease until the gap's end. A request that was
+//!   created after the gap is new, and runs.
+//! - R66 An unknown request that may repeat a lost one under another name is still held after the quarantine has ended,
+//!   because the operator has recorded the lost request under one name only. Example: a form is sent again with a new
+//!   key, and only its content shows that it is a duplicate. Such a request is held for its duplicate window after the
+//!   gap. One whose operation is being renamed is held for a day, unless it lists its former name and the operator has
+//!   stated that every lost request is recorded (R65).
 
 pub use super::losses::loss;
 use semel_core::{id::Time, planted};
@@ -73,6 +73,7 @@ impl Gap {
 
 fn ended(state: &impl State) -> Option<Quarantine> {
     let globals = state.globals();
+    // Below level 8, nothing is held once the quarantine has ended.
     state.last_loss()?.quarantine.filter(|_| globals.quarantine.is_none() && Feature::SafeRestores.is_on(globals))
 }
 

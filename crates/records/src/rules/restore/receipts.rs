@@ -5,10 +5,12 @@
 //!
 //! # Rules
 //!
-//! From feature level 7:
-//!
-//! - R42 a receipt whose fence the store doesn't know makes the unknown steps of its request count as lost
-//! - R43 a first step without a receipt proves its request new, only after the operator has stated that none is missing
+//! - R42 A receipt with a fence that the store doesn't know was written by a lost attempt. That attempt may have run
+//!   further steps, so the unknown steps of its request count as lost (R35). Example: a step finds its order row
+//!   already there, with a fence from the gap. The charge that follows it may have run too.
+//! - R43 If a request's first step is a transaction that finds no receipt, no lost attempt got beyond it, so the
+//!   request is new and its other steps run. That counts only after the operator has stated that no receipt is missing,
+//!   because the application's database may have been restored too.
 
 use semel_core::{
     id::{Fence, Time},

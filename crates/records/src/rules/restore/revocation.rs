@@ -1,11 +1,17 @@
 //! Repeats the revocations, erasures, cancellations and stops of a lost history.
 //!
-//! - R70 a lost cancellation or stop holds its request, whatever keys and quota the state has.
-//! - R71 no claim is granted while one may be missing, until an operator resumes claims.
-//!
 //! A record can't be stored without fields that are encrypted under the current data key, which the lost history may
 //! have replaced. So a key without a record gets a *bar*: an empty reservation under a hash that is derived from its
 //! name. The first claim brings the fields, and is stored as a lost attempt that is cancelled or stopped.
+//!
+//! # Rules
+//!
+//! - R70 A cancellation or a stop that a restore has lost still holds its request, because somebody was told that it
+//!   won't run. That works even if the restored state lacks the request's record, the key that encrypted it, or the
+//!   quota for it.
+//! - R71 While a lost cancellation or stop may be missing, no claim is granted, because any request could be the
+//!   cancelled one. Example: the end of the backup's log was unreadable. An operator repeats the cancellations from the
+//!   application's own records, and then resumes claims.
 
 use semel_core::{
     id::{KeyedHash, Position, Time},

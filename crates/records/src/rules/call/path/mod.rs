@@ -1,17 +1,22 @@
-//! Keeps every attempt at a call of a durable function on the path that the earlier ones took (R44, R45, R50 and R51).
+//! Keeps every attempt at a call on the *path* of the earlier ones: the steps that they have claimed so far.
 //!
-//! An attempt must reach every step of the earlier ones, even one that failed, before it starts a new step or records a
-//! result. A required step's error ends the attempt.
+//! Every attempt runs the function from its start, and perhaps with other code. Together they must still have the effects
+//! of one run. `reach` tracks how far an attempt has come. An unqueued request shares that, and is otherwise passed on to
+//! `replay/request_path.rs`.
 //!
 //! # Rules
 //!
-//! From feature level 7:
-//!
-//! - R44 after a required step's error, the attempt starts no new step and records no result. The key is freed only if no
-//!   step may have acted and the attempt has a caller
-//! - R45 no new step starts, and no result is recorded, while a step of an earlier attempt is unreached, even one that failed
-//! - R51 after a restore, no worker runs a call that may have been freed, and no new effect or result rests on a read that a
-//!   lost attempt may have made, unless R43 proves the call new or an operator accepts it
+//! - R44 After a required step's error, the attempt starts no new step and records no result, because the next attempt
+//!   may get a result from that step and go another way. Example: `charge` times out, and the code catches that and
+//!   returns "payment failed". The store refuses this result. A failure frees the key only if no step may have acted,
+//!   and the attempt has a caller to tell.
+//! - R45 An attempt starts no new step, and records no result, until it has reached every step of the earlier attempts,
+//!   even one that failed. Otherwise two versions of the code could each do half of a call. Example: a deploy renames
+//!   `charge` to `pay`. An open call that has charged is held as diverged, and doesn't pay again.
+//! - R51 After a restore, no worker runs a call that the lost cluster may have freed or cancelled, because its caller
+//!   may have been told that nothing happened. And no new effect or result rests on a read that a lost attempt may have
+//!   made too. Example: a lost attempt read "in stock" and shipped. The new attempt reads "sold out", and would refund
+//!   a shipped order. The call goes on once R43 proves it new, or an operator accepts it.
 
 pub(crate) mod reach;
 
