@@ -192,7 +192,7 @@ fn kind(own: &RecordName, m: &mut v1::ClaimRequest, each: Option<items::Each>) -
     let call = functions::call(m)?;
     Ok(match (step, each) {
         (Some(_), Some(items::Each::Item(_))) => {
-            return Err(Refusal::invalid("item_of cannot be combined with step_of; remove step_of"));
+            return Err(Refusal::invalid("item_of needs a claim without step_of; remove step_of"));
         }
         (Some(step), Some(items::Each::Step(cursor))) => ClaimKind::Each(step, cursor),
         (Some(step), None) if let Some(link) = link.flatten() => ClaimKind::Link(step, Box::new(link)),
