@@ -1,69 +1,44 @@
 //! The command line: one binary that is the node and its tools.
 //!
-//! Record commands speak HTTP/JSON to a node, as any other client does (`call`); what they send is built in
-//! `records`, `reconcile` and `policy`, what people see in `show`. With `--json` the service's own answer is
-//! printed as it came. Exit status: 0 done, 1 refused by the service or failed, 2 wrong usage, 3 not reachable.
+//! This file lists the commands and dispatches to them. A command's code is in the folder of the heading under which
+//! `semel --help` shows it, and that folder's `mod.rs` names the file.
+//!
+//! | folder | heading | for example |
+//! | --- | --- | --- |
+//! | `protect` | Protect an application | `dev`, `proxy`, `run` |
+//! | `settle` | Find and settle requests | `find`, `list`, `resolve`, `reconcile` |
+//! | `operate` | Run a cluster | `setup`, `serve`, `doctor`, `backup` |
+//! | `access` | Control access and encryption | `token`, `certs`, `keys` |
+//! | `tools` | Other tools | `verify`, `inspect`, `bench` |
+//!
+//! `shared` has what several groups use. Most commands send HTTP/JSON to a node, as any other client does
+//! (`shared::call`), and print its answer for a person (`shared::show`), or unchanged with `--json`. A command that
+//! fails returns a `shared::failure::Failure`, which decides the exit status.
+//!
+//! To add a command, give it a variant of `Command`, an arm in `Command::run` and a place in `help::GROUPS`.
 
-mod args;
-mod audit;
-mod backup;
-mod bench;
-mod call;
-mod certs;
-mod client;
-mod cluster;
-mod conformance;
-mod crash_test;
-mod dev;
-mod doctor;
-mod endpoints;
-mod failure;
-mod fingerprint;
-mod health;
+mod access;
 mod help;
-mod inspect;
-mod jobs;
-mod keys;
-mod log_filter;
-mod logging;
-mod maintain;
-mod man;
-mod node;
-mod policy;
-mod progress;
-mod proxy;
-mod queue;
-mod reconcile;
-mod records;
-mod recovery;
-mod requests;
-mod restore;
-mod run;
-mod secrets;
-mod setup;
-mod show;
-mod standing;
-mod steer;
-mod stored_name;
-mod subject;
-mod support;
-mod systemd;
-mod tenant;
+mod operate;
+mod protect;
+mod settle;
+mod shared;
 #[cfg(test)]
 mod tests;
-mod token;
-mod token_check;
-#[cfg(feature = "otel")]
-mod traces;
-mod variables;
-mod verify;
-mod view;
-mod wake;
+mod tools;
 
 use std::{io, process::ExitCode};
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use failure::Failure;
+
+use self::{
+    access::{audit, certs, keys, tenant, token},
+    operate::{backup, cluster, doctor, health, maintain, node, policy, restore, setup},
+    protect::{crash_test, dev, proxy, run},
+    settle::{reconcile, records, steer, support, wake},
+    shared::{failure::Failure, variables},
+    tools::{bench, conformance, fingerprint, inspect, man, verify},
+};
 
 /// Make retries safe: a replicated idempotency store.
 #[derive(Debug, Parser)]

@@ -9,7 +9,7 @@ use std::{
 
 use semel_core::{id::Uuid, json::Json};
 
-use super::{args::*, *};
+use super::{shared::args::*, *};
 
 fn parse(line: &[&str]) -> Result<Command, clap::Error> {
     Cli::try_parse_from([&["semel"], line].concat()).map(|cli| cli.command)

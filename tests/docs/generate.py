@@ -20,7 +20,7 @@ BINARY = Path(os.environ.get("SEMEL_BIN") or ROOT / "target" / "debug" / "semel"
 METRIC_SOURCES = {
     "Node": "crates/runtime/src/metrics.rs",
     "Proxy": "crates/proxy/src/server/metrics.rs",
-    "Reconciler": "src/cli/reconcile/metrics.rs",
+    "Reconciler": "src/cli/settle/reconcile/metrics.rs",
 }
 METRIC = re.compile(r'\w+:\s+([^=\n]+?)\s+=\s[^;"]*"(semel_\w+)",\s*"((?:[^"\\]|\\.)*)"', re.S)
 

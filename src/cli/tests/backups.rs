@@ -10,7 +10,8 @@ use std::{
 use semel_node::config::Forming;
 use semel_testkit::TestNode;
 
-use super::{super::call::Node as Admin, *};
+use super::*;
+use crate::cli::shared::call::Node as Admin;
 
 struct Running {
     node: TestNode,

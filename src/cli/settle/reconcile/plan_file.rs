@@ -1,0 +1,183 @@
+//! The file between a dry run and `semel resolve --apply`.
+//!
+//! It has one JSON object on each line. The first names the format, the cluster, the number of verdicts and any warning.
+//! Each other is the body of a `/v1/resolve` call with its own `request_id`, so applying a plan again changes nothing
+//! twice. That of a lost request has no `version`, because its record is made when the plan is applied.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io::{self, BufWriter, Read, Write},
+    path::Path,
+};
+
+use anyhow::Context;
+use semel_api::settle::{Outcome, Plan};
+use semel_core::{
+    id::{Position, RecordId},
+    json::Json,
+};
+use semel_runtime::entropy;
+
+use super::lost;
+use crate::cli::shared::{
+    args::{Connection, Members, OutcomeDetails, local_actor, read_input},
+    call::Node,
+    failure::Failure,
+    show::{self, printable},
+};
+
+const START: &[u8] = br#"{"semel_plan":1,"#;
+/// Refusals that are shown one by one.
+const REFUSALS_SHOWN_MAX: usize = 20;
+
+/// Deletes a plan, but no other file.
+pub(super) fn remove(path: &str) -> Result<(), Failure> {
+    let mut start = Vec::new();
+    match File::open(path).and_then(|file| file.take(START.len() as u64).read_to_end(&mut start)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Ok(_) if start == START => Ok(fs::remove_file(path).with_context(|| format!("could not replace {path}"))?),
+        _ => Err(Failure::Usage(format!("{path} exists and is not a plan; choose another name with --plan"))),
+    }
+}
+
+/// Writes the whole plan or none, readable only by its owner.
+pub(super) fn write(path: &str, cluster_id: &str, tenant: Option<&str>, plan: &Plan) -> Result<(), Failure> {
+    let failed = || format!("could not write {path}; choose another place with --plan");
+    let directory = Path::new(path).parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let mut file = tempfile::NamedTempFile::new_in(directory).with_context(failed)?;
+    let count = Json::u64_text(plan.verdicts() as u64);
+    let head = [("semel_plan", 1_u32.into()), ("cluster_id", cluster_id.into()), ("verdicts", count)];
+    let head = Json::object(head.into_iter().chain(plan.warning.as_deref().map(|text| ("warning", text.into()))));
+    let mut out = BufWriter::new(&mut file);
+    let held = plan
+        .entries
+        .iter()
+        .map(|entry| request(record(&entry.id), Some(entry.version), entry.outcome.clone(), &entry.evidence));
+    let lost =
+        plan.lost.iter().map(|one| request(lost::name(one, tenant), None, Some(Outcome::default()), &one.evidence));
+    for line in [Ok(head)].into_iter().chain(held).chain(lost) {
+        writeln!(out, "{}", show::json(&line?.to_text())).with_context(failed)?;
+    }
+    out.flush().with_context(failed)?;
+    drop(out);
+    file.persist(path).with_context(failed)?;
+    Ok(())
+}
+
+pub(super) fn record(id: &RecordId) -> Json {
+    Json::object([
+        ("tenant", id.tenant.as_str().into()),
+        ("principal", id.principal.as_str().into()),
+        ("operation", id.operation.as_str().into()),
+        ("key", id.key.as_str().into()),
+    ])
+}
+
+fn request(record: Json, version: Option<Position>, outcome: Option<Outcome>, evidence: &str) -> Result<Json, Failure> {
+    let mut members = Members::default();
+    members.value("record", record);
+    members.opt_text("version", version.map(|version| version.to_string()).as_deref());
+    members.text("verdict", if outcome.is_some() { "completed" } else { "no_effect" });
+    if let Some(outcome) = outcome {
+        let header = outcome.headers.into_iter().collect();
+        let details =
+            OutcomeDetails { status: outcome.status, content_type: outcome.content_type, header, valid_until: None };
+        members.value("outcome", details.json(Some(outcome.body))?);
+    }
+    members.text("evidence", evidence);
+    members.text("request_id", &entropy::uuid().hyphenated());
+    Ok(members.json())
+}
+
+/// A path as a shell reads it back.
+pub(super) fn quoted(path: &str) -> String {
+    let is_plain = path.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
+    if is_plain { path.to_owned() } else { format!("'{}'", path.replace('\'', r"'\''")) }
+}
+
+/// The first line and the requests, each in the actor's name.
+fn read(path: &str, actor: &str) -> Result<(Json, Vec<Json>), Failure> {
+    let bytes = read_input(path)?;
+    if !bytes.starts_with(START) {
+        return Err(Failure::Usage(format!("{path} is not a plan; make one with `semel resolve --file`")));
+    }
+    let damaged = |line: usize| Failure::Usage(format!("{path}, line {line}: the plan is damaged; repeat the dry run"));
+    let mut lines = Vec::new();
+    for line in bytes.trim_ascii_end().split(|byte| *byte == b'\n') {
+        let Ok(Json::Object(mut members)) = Json::parse_envelope(line) else { return Err(damaged(lines.len() + 1)) };
+        members.push(("actor".to_owned(), actor.into()));
+        lines.push(Json::Object(members));
+    }
+    let head = lines.remove(0);
+    if show::member(&head, "verdicts") != lines.len().to_string() {
+        return Err(damaged(lines.len() + 1));
+    }
+    Ok((head, lines))
+}
+
+pub(super) fn apply(path: &str, actor: Option<String>, connection: &Connection) -> Result<(), Failure> {
+    let (head, requests) = read(path, &actor.unwrap_or_else(local_actor))?;
+    let (cluster_id, warning) = (show::member(&head, "cluster_id"), head.member("warning").and_then(Json::as_str));
+    let node = Node::of(connection)?.stateless();
+    // A restored cluster has the same versions, and has lost what happened to the records since.
+    match node.cluster_id() {
+        Some(found) if found == cluster_id => {}
+        Some(_) => {
+            let text = format!(
+                "{path} was made for another cluster, or before a restore; check --endpoint, or repeat the dry run"
+            );
+            return Err(Failure::Usage(text));
+        }
+        None => return Err(Failure::Unreachable("no node of a cluster answered; check --endpoint".to_owned())),
+    }
+    let (mut applied, mut refused) = (BTreeMap::<String, u32>::new(), Vec::new());
+    let mut take = |kind: String, request: &Json, result: Result<(), Json>| match result {
+        Ok(()) => *applied.entry(kind).or_default() += 1,
+        Err(problem) => refused.push(Json::object([
+            ("record", request.member("record").cloned().unwrap_or(Json::Null)),
+            ("code", Json::String(show::member(&problem, "code"))),
+            ("detail", Json::String(show::member(&problem, "detail"))),
+        ])),
+    };
+    let (held, lost): (Vec<_>, Vec<_>) = requests.into_iter().partition(|request| request.member("version").is_some());
+    let mut queued = 0;
+    let result = node
+        .post_all("/v1/resolve", &held, |request, answer| {
+            queued +=
+                usize::from(answer.as_ref().is_ok_and(|answer| show::member(&answer.json, "state") == "indeterminate"));
+            take(show::member(request, "verdict"), request, answer.map(drop))
+        })
+        .and_then(|()| lost::record(&node, &lost, |request, result| take("lost".to_owned(), request, result)));
+    let [completed, no_effect, recorded] =
+        ["completed", "no_effect", "lost"].map(|kind| applied.get(kind).copied().unwrap_or(0));
+    let recorded = (!lost.is_empty()).then_some(recorded);
+    let is_whole = refused.is_empty();
+    if !connection.json {
+        let lost = recorded.map(|count| format!(" Lost requests recorded: {count}.")).unwrap_or_default();
+        println!("Completed: {completed}. No effect: {no_effect}.{lost} Refused: {}.", refused.len());
+        if queued > 0 {
+            println!("Optional steps that stay indeterminate until a worker has run them: {queued}.");
+        }
+        for refusal in refused.iter().take(REFUSALS_SHOWN_MAX) {
+            let parts = ["record.operation", "record.key", "code", "detail"].map(|name| show::member(refusal, name));
+            println!("{}", printable(&format!("{} {}: {}: {}", parts[0], parts[1], parts[2], parts[3])));
+        }
+        if !is_whole {
+            println!("The refused records were not changed. --json lists them all; a new dry run plans them again.");
+        }
+        if let Some(warning) = warning {
+            println!("Warning: {}", printable(warning));
+        }
+    } else if result.is_ok() {
+        let members =
+            [("completed", completed.into()), ("no_effect", no_effect.into()), ("refused", Json::Array(refused))];
+        let members = members.into_iter().chain(recorded.map(|count| ("lost", count.into())));
+        let members = members.chain(warning.map(|text| ("warning", text.into())));
+        println!("{}", show::json(&Json::object(members).to_text()));
+    }
+    if result.is_err() {
+        eprintln!("semel: stopped before the end of the plan; repeat this command to resume");
+    }
+    result.and(if is_whole { Ok(()) } else { Err(Failure::Differ) })
+}
