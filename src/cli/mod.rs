@@ -9,6 +9,7 @@
 //! | `settle` | Find and settle requests | `find`, `list`, `resolve`, `reconcile` |
 //! | `operate` | Run a cluster | `setup`, `serve`, `doctor`, `backup` |
 //! | `access` | Control access and encryption | `token`, `certs`, `keys` |
+//! | `by_hand` | Work a key by hand | `claim`, `complete`, `investigate` |
 //! | `tools` | Other tools | `verify`, `inspect`, `bench` |
 //!
 //! `shared` has what several groups use. Most commands send HTTP/JSON to a node, as any other client does
@@ -18,6 +19,7 @@
 //! To add a command, give it a variant of `Command`, an arm in `Command::run` and a place in `help::GROUPS`.
 
 mod access;
+mod by_hand;
 mod help;
 mod operate;
 mod protect;
@@ -33,9 +35,10 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use self::{
     access::{audit, certs, keys, tenant, token},
+    by_hand::{claim, investigate},
     operate::{backup, cluster, doctor, health, maintain, node, policy, restore, setup},
     protect::{crash_test, dev, proxy, run},
-    settle::{reconcile, records, steer, support, wake},
+    settle::{forget, reconcile, records, resolve, steer, support, wake},
     shared::{failure::Failure, variables},
     tools::{bench, conformance, fingerprint, inspect, man, verify},
 };
@@ -79,19 +82,19 @@ enum Command {
     /// Probe one node for liveness or readiness.
     Health(health::Health),
     /// Claim a key. Exits with 0 for every answer, including `conflict` and `in_progress`.
-    Claim(records::Claim),
+    Claim(claim::Claim),
     /// Mark a staged claim as begun, just before its effect starts.
-    Begin(records::Begin),
+    Begin(claim::Begin),
     /// Extend the lease of a claim.
-    Renew(records::Renew),
+    Renew(claim::Renew),
     /// Save a recovery point for a later attempt or a resolver.
-    Checkpoint(records::Checkpoint),
+    Checkpoint(claim::Checkpoint),
     /// Record the outcome of a claim. Returns once it is durable.
-    Complete(records::Complete),
+    Complete(claim::Complete),
     /// Free a claimed key because nothing happened.
-    Release(records::Release),
+    Release(claim::Release),
     /// Mark an outcome as unknown. The claim's --on-failure decides whether the key can run again.
-    Suspend(records::Suspend),
+    Suspend(claim::Suspend),
     /// Find a request by an order number, a provider's id, a key or a downstream key.
     Find(support::Find),
     /// Tell what has become of a key, without running it.
@@ -105,9 +108,9 @@ enum Command {
     /// Show the history of a record, oldest first.
     History(records::History),
     /// Reserve an indeterminate record, so that nobody else resolves it meanwhile.
-    Investigate(reconcile::Investigate),
+    Investigate(investigate::Investigate),
     /// Settle one indeterminate record by hand, or many from a file.
-    Resolve(Box<reconcile::Resolve>),
+    Resolve(Box<resolve::Resolve>),
     /// Let a call go on that was stopped, is overdue or has diverged, or retry its optional steps.
     #[command(after_help = steer::CONTINUE_HELP)]
     Continue(steer::Continue),
@@ -117,7 +120,7 @@ enum Command {
     /// Make calls that wait for an outcome look again now.
     Wake(wake::Wake),
     /// Erase a stored outcome early. The key still can't run again within its evidence window.
-    Forget(reconcile::Forget),
+    Forget(forget::Forget),
     /// Show or change the limits and defaults of a tenant or operation.
     #[command(subcommand)]
     Policy(policy::PolicyCommand),

@@ -12,15 +12,13 @@ use semel_storage::{
     },
 };
 
-use crate::cli::{
-    settle::records::print,
-    shared::{
-        args::{AdminConnection, Connection, Members},
-        call::Node,
-        endpoints,
-        failure::Failure,
-        standing::Standing,
-    },
+use crate::cli::shared::{
+    answer::print,
+    args::{AdminConnection, Connection, Members},
+    call::Node,
+    endpoints,
+    failure::Failure,
+    standing::Standing,
 };
 
 #[derive(Debug, Subcommand)]

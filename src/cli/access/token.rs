@@ -12,13 +12,11 @@ use clap::{Args, Subcommand};
 use semel_api::auth::TokenText;
 use semel_core::json::Json;
 
-use crate::cli::{
-    settle::records::{ask, print},
-    shared::{
-        args::{Connection, Members, duration_s},
-        call::Node,
-        failure::Failure,
-    },
+use crate::cli::shared::{
+    answer::{ask, print},
+    args::{Connection, Members, duration_s},
+    call::Node,
+    failure::Failure,
 };
 
 #[derive(Debug, Subcommand)]

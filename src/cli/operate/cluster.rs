@@ -21,16 +21,14 @@ use semel_core::{
 };
 use semel_storage::progress::Jobs;
 
-use crate::cli::{
-    settle::records::print,
-    shared::{
-        args::{AdminConnection, Connection, Members},
-        call::Node,
-        endpoints,
-        failure::Failure,
-        jobs,
-        standing::Standing,
-    },
+use crate::cli::shared::{
+    answer::print,
+    args::{AdminConnection, Connection, Members},
+    call::Node,
+    endpoints,
+    failure::Failure,
+    jobs,
+    standing::Standing,
 };
 
 #[derive(Debug, Subcommand)]

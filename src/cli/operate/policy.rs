@@ -4,12 +4,10 @@ use clap::{Args, Subcommand};
 use semel_core::json::{Json, Number};
 use semel_runtime::duration::Unit;
 
-use crate::cli::{
-    settle::records::ask,
-    shared::{
-        args::{Connection, Members, pair},
-        failure::Failure,
-    },
+use crate::cli::shared::{
+    answer::ask,
+    args::{Connection, Members, pair},
+    failure::Failure,
 };
 
 /// Fields that are 64-bit numbers, which JSON carries as strings.

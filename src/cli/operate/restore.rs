@@ -50,15 +50,13 @@ use super::{
     backup::source::{Source, SourceArgs},
     cluster::{Member, check_founders, member, refuse_replaced_tokens},
 };
-use crate::cli::{
-    settle::records::print,
-    shared::{
-        args::{AdminConnection, Connection, Members, local_actor, url},
-        call::{Node, UPLOAD_TIMEOUT},
-        failure::Failure,
-        jobs::Watch,
-        progress::{self, note},
-    },
+use crate::cli::shared::{
+    answer::print,
+    args::{AdminConnection, Connection, Members, local_actor, url},
+    call::{Node, UPLOAD_TIMEOUT},
+    failure::Failure,
+    jobs::Watch,
+    progress::{self, note},
 };
 
 #[derive(Debug, Args)]

@@ -4,19 +4,19 @@
 //! | --- | --- |
 //! | `support` | `find`, `status`, `cancel` |
 //! | `records` | `list`, `get`, `history` |
-//! | `reconcile` | `resolve`, `reconcile`, `forget` |
 //! | `steer` | `continue`, `stop` |
-//! | `wake` | `wake` |
+//! | `resolve`, `wake`, `reconcile`, `forget` | the command of that name |
 //!
-//! The other modules find the record that a person means (`subject`, `stored_name`), filter a listing (`queue`), and
-//! print one request (`view`) or many (`requests`).
+//! The other modules find the record that a person means (`subject`), filter a listing (`queue`), and print one request
+//! (`view`) or many (`requests`).
 
+pub(super) mod forget;
 mod queue;
 pub(super) mod reconcile;
 pub(super) mod records;
 mod requests;
+pub(super) mod resolve;
 pub(super) mod steer;
-mod stored_name;
 mod subject;
 pub(super) mod support;
 mod view;

@@ -12,6 +12,7 @@ use semel_core::{
 };
 
 use crate::cli::shared::{
+    answer::records_of,
     args::{Members, pair},
     call::Node,
     failure::Failure,
@@ -70,7 +71,7 @@ pub(crate) fn page(
     query.number("page_size", limits::PAGE_SIZE_MAX);
     query.opt_text("cursor", cursor);
     let answer = node.post("/v1/list", &query.json(), 0)?.json;
-    let records = super::records::records_of(&answer).iter().map(held).collect::<Result<_, _>>()?;
+    let records = records_of(&answer).iter().map(held).collect::<Result<_, _>>()?;
     Ok((records, answer.member("cursor").and_then(Json::as_str).map(str::to_owned)))
 }
 

@@ -1,318 +1,359 @@
-//! Commands that settle records: `investigate`, `resolve` and `forget` by hand, and `reconcile` automatically.
+//! `semel reconcile`: settles open records by asking a resolver.
 
-mod automatic;
-mod dry_run;
 mod exec;
-mod lost;
 mod metrics;
 mod mysql;
-mod plan_file;
 mod postgres;
 
+use std::{
+    convert::Infallible,
+    io::{self, Write},
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use anyhow::{Context, anyhow};
 use clap::{ArgGroup, Args};
-use semel_core::{json::Json, limits::CHECK_AGAIN_MS};
-use semel_runtime::{
-    clock::{Clock, SystemClock},
-    entropy,
+use futures_util::TryFutureExt;
+use rustix::process::Signal;
+use semel_client::{
+    check_service,
+    receipts::Receipts,
+    resolver::{HttpResolver, Options, Report, Resolver, Secret, Settler},
 };
-use semel_storage::backup::manifest::time_text;
+use semel_core::{
+    id::{Operation, Tenant},
+    json::Json,
+    limits,
+};
+use semel_records::data::SERVICES_MAX;
+use semel_runtime::tls::Trust;
 
-pub(crate) use self::automatic::Reconcile;
-use super::{
-    records::{ask, note, print},
-    requests, stored_name,
-    subject::{self, Subject},
-    view::{self, Naming},
+use self::{
+    exec::ExecResolver,
+    metrics::ReconcileMetrics,
+    mysql::MysqlResolver,
+    postgres::PostgresResolver,
 };
-use crate::cli::shared::{
-    args::{Connection, Members, OutcomeDetails, RecordName, decimal, duration_ms, local_actor, read_input},
-    call::Node,
-    failure::Failure,
-    show,
+use crate::cli::{
+    operate::node,
+    shared::{
+        args::{Connection, duration_ms, local_actor, read_input},
+        client::{Hangups, Restores, StopSignals, builder, connect, failure, millis, read_pem},
+        failure::Failure,
+        logging,
+        logging::{Format, LogFlags},
+        show,
+        show::printable,
+        systemd,
+    },
 };
+
+const CONCURRENCY_MAX: i64 = 1024;
+/// The default where each question takes a process or a database connection.
+const CONCURRENCY_COSTLY: usize = 8;
+/// How often the totals are logged while they change.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// After SIGTERM, the time for recording the last answers.
+const DRAIN_MARGIN: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
-#[command(after_help = "Example: semel investigate 'POST /v1/charges' order-7 --lease 5m")]
-pub(crate) struct Investigate {
-    #[command(flatten)]
-    record: RecordName,
-    /// How long to reserve the record. Default: the policy's lease.
-    #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
-    lease: Option<u32>,
-    /// Your name in the record's history. Default: the local user. With a token, the token is recorded.
-    #[arg(long)]
-    actor: Option<String>,
-    /// Fail unless the record has this version.
-    #[arg(long, value_name = "N", value_parser = decimal)]
-    version: Option<u64>,
-    /// Fail unless the record belongs to this service, named as in `semel list`. Can be repeated.
-    #[arg(long, value_name = "NAME")]
+#[command(group = ArgGroup::new("resolver").required(true), after_help = r#"Examples:
+  semel reconcile --service checkout --url http://127.0.0.1:3000/resolve \
+      --secret @resolver.secret
+  semel reconcile --operation charge --exec ./find-charge.sh --dry-run
+  semel reconcile --operation order.create \
+      --postgres postgresql://shop@localhost/shop
+
+A resolver receives the record as JSON and answers with one of:
+  {"verdict": "completed", "evidence": "...",
+   "outcome": {"status": 201, "body_text": "..."}}
+  {"verdict": "no_effect", "evidence": "..."}
+  {"verdict": "unknown"}
+
+Anything else counts as unknown and is asked again later. no_effect counts only if the question was asked after the request could no longer take effect. It is safe to run several reconcilers and to kill them at any time. The token needs the reconcile permission, and read_outcomes to pass kept requests on."#)]
+pub(crate) struct Reconcile {
+    /// POST each question to this URL.
+    #[arg(long, group = "resolver")]
+    url: Option<String>,
+    /// Run this shell command for each question, with JSON on its standard input and output.
+    #[arg(long, group = "resolver", value_name = "COMMAND")]
+    exec: Option<String>,
+    /// Answer from the receipts table of this PostgreSQL database. Needs --operation. Reads PGPASSWORD.
+    #[arg(long, group = "resolver", value_name = "URL|@FILE")]
+    postgres: Option<String>,
+    /// Answer from the receipts table of this MySQL or MariaDB database. Needs --operation. Reads MYSQL_PWD.
+    #[arg(long, group = "resolver", value_name = "URL|@FILE")]
+    mysql: Option<String>,
+    /// Settle only this operation. Can be repeated. This or --service is required.
+    #[arg(long, value_name = "OP", value_parser = Operation::parse)]
+    operation: Vec<Operation>,
+    /// Settle only this service's records. Can be repeated; a trailing * matches any suffix. Default: records without a
+    /// service, and those of proxies that have no name configured.
+    #[arg(long, env = "SEMEL_SERVICE", value_name = "NAME", value_parser = service)]
     service: Vec<String>,
-    /// Announce that you may send the request again. Do so only within the answer's resend_ms_left.
+    /// Also settle records without a service. With a database, a missing receipt then also frees records that declared
+    /// no on_failure: use it only if all their attempts wrote receipts.
     #[arg(long)]
-    resend: bool,
-    #[command(flatten)]
-    connection: Connection,
-}
-
-impl Investigate {
-    pub(crate) fn run(self) -> Result<(), Failure> {
-        let mut members = Members::of(&stored_name::find(&self.connection, self.record)?);
-        members.opt_number("lease_ms", self.lease);
-        members.text("actor", &self.actor.unwrap_or_else(local_actor));
-        if let Some(version) = self.version {
-            members.value("version", Json::u64_text(version));
-        }
-        members.texts("services", &self.service);
-        members.flag("resend", self.resend);
-        ask(&self.connection, "/v1/investigate", &members.json())
-    }
-}
-
-#[derive(Debug, Args)]
-#[command(group = ArgGroup::new("verdict"),
-    group = ArgGroup::new("file_options").args(dry_run::NEED_FILE).multiple(true).requires("file")
-        .conflicts_with_all(["operation", "apply"]),
-    override_usage = "semel resolve [OPTIONS] --evidence <TEXT> <--completed [FILE|-]|--no-effect|--unknown> <OP> <KEY>
-       semel resolve [OPTIONS] --evidence <TEXT> <OP> <KEY> --declined [JSON]
-       semel resolve [OPTIONS] --evidence <TEXT> <VERDICT> <LABEL> [--step <NAME>]
-       semel resolve [OPTIONS] --evidence <TEXT> --file <CSV>
-       semel resolve [OPTIONS] --apply <PLAN>",
-    after_help = "Examples:
-  semel resolve order=1234 --step ship --completed shipment.json \\
-      --evidence 'the carrier lists it'
-  semel resolve order=1234 --step ship --completed shipment.json --correct \\
-      --evidence 'the tracking number was missing'
-  semel resolve newsletter 2030-01 --step mail/7 --completed \\
-      --evidence 'the provider lists it'
-  semel resolve charge order-7 --completed receipt.json --status 201 \\
-      --evidence 'provider ledger, line 7'
-  semel resolve charge order-7 --no-effect \\
-      --evidence 'the provider has no such charge'
-  semel resolve charge order-7 --unknown \\
-      --check-again-at 2030-01-31T12:00:00Z --evidence 'provider is down'
-
-  # an export from `semel list --csv`, with its verdicts filled in
-  semel resolve --file held.csv --evidence 'see the ledger'
-  # the provider's export: these completed, and the rest did not happen
-  semel resolve --file ran.csv --match downstream_key=reference \\
-      --ran status=paid --ignore status=fee \\
-      --completed body.json --status 201 --rest-no-effect --rows 5 \\
-      --since 2030-01-31T09:00Z --as-of 2030-01-31T12:00Z --evidence 'statement'
-  semel resolve --apply ran.csv.plan")]
-pub(crate) struct Resolve {
-    /// The operation, e.g. "POST /v1/charges". Without KEY: a label of the request, e.g. order=1234.
-    #[arg(value_name = "OP|LABEL", required_unless_present_any = ["file", "apply"], requires = "verdict")]
-    operation: Option<String>,
-    /// The idempotency key.
-    #[arg(value_name = "KEY")]
-    key: Option<String>,
-    /// Settle this step of the request. With --file, --operation then names the function or route.
-    #[arg(long, value_name = "NAME", conflicts_with = "apply")]
-    step: Option<String>,
-    /// Tenant. Default: the token's tenant, or `default` without authentication.
+    adopt: bool,
+    /// Never let the resolver send a request again: resend_ms_left is always 0.
+    #[arg(long)]
+    no_resend: bool,
+    /// The tenant. Default: the token's, or `default` without authentication.
     #[arg(long, env = "SEMEL_TENANT")]
     tenant: Option<String>,
-    /// The end user or account that the key belongs to.
+    /// Ask once about every open record, print the results and exit.
     #[arg(long)]
-    principal: Option<String>,
-    /// The effect happened. Takes the outcome's body from a file, or from standard input with -. With --file,
-    /// {{COLUMN}} in the body or a header stands for the row's value. An item has no result, so it needs no file.
-    #[arg(long, value_name = "FILE|-", group = "verdict")]
-    completed: Option<Option<String>>,
-    /// For a step, an item or a durable function: it was refused for good, as a card is declined. The code gets `Declined` with
-    /// this JSON as its data, or with null.
-    #[arg(long, value_name = "JSON", group = "verdict", num_args = 0..=1, default_missing_value = "null", value_parser = json_text,
-        conflicts_with_all = ["file", "check_again_at", "basis", "status", "content_type", "header", "valid_until"])]
-    declined: Option<String>,
-    /// With --completed or --declined: replace the value that an earlier verdict gave this step. That works until the
-    /// next step begins.
-    #[arg(long, conflicts_with_all = ["no_effect", "unknown", "file", "apply", "service"])]
-    correct: bool,
-    /// The effect did not happen and can't any more. Frees the key. An optional step of a durable function stays
-    /// indeterminate until a worker has run it.
-    #[arg(long, group = "verdict")]
-    no_effect: bool,
-    /// The outcome is still unknown.
-    #[arg(long, group = "verdict")]
-    unknown: bool,
-    /// With --unknown: when to check again (RFC 3339). Default: in an hour.
-    #[arg(long, value_name = "TIME", conflicts_with_all = ["completed", "no_effect"])]
-    check_again_at: Option<String>,
-    /// With --no-effect: you committed a fence row and found no receipt. receipt frees a record that promised one,
-    /// without a wait; adopted_receipt also frees one that declared no method, after the usual wait.
-    #[arg(long, value_parser = ["receipt", "adopted_receipt"], conflicts_with_all = ["completed", "unknown"])]
-    basis: Option<String>,
-    /// Settle only a record of this service, named as in `semel list`. Can be repeated.
-    #[arg(long, value_name = "NAME")]
-    service: Vec<String>,
-    /// How you know. Stored in the record's history.
-    #[arg(long, value_name = "TEXT", required_unless_present = "apply")]
-    evidence: Option<String>,
-    /// Fail unless the record has this version. Default: its current version.
-    #[arg(long, value_name = "N", value_parser = decimal)]
-    version: Option<u64>,
-    /// Your name in the record's history. Default: the local user. With a token, the token is recorded.
+    once: bool,
+    /// Like --once, but change no record.
     #[arg(long)]
+    dry_run: bool,
+    /// With --url: sign each question with this secret, as in Standard Webhooks.
+    #[arg(long, env = "SEMEL_RESOLVER_SECRET", value_name = "SECRET|@FILE", hide_env_values = true)]
+    secret: Option<String>,
+    /// With --postgres or --mysql: the receipts table.
+    #[arg(long, default_value = "semel_receipts", value_name = "NAME", conflicts_with_all = ["url", "exec"])]
+    table: String,
+    /// CA bundle (PEM) for verifying the resolver or the database. Default: the system's root certificates.
+    #[arg(long, value_name = "FILE", conflicts_with = "exec")]
+    resolver_ca: Option<String>,
+    /// Time limit for one question.
+    #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = positive_ms)]
+    resolver_timeout: u32,
+    /// How many questions to ask at once. Default: 32 with --url, otherwise 8.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=CONCURRENCY_MAX))]
+    concurrency: Option<u16>,
+    /// Most repeated questions per second that settle nothing. New records are not delayed. Default: 10.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), conflicts_with_all = ["once", "dry_run"])]
+    rate: Option<u32>,
+    /// Skip records that have been open for less than this.
+    #[arg(long, default_value = "0s", value_name = "DURATION", value_parser = duration_ms)]
+    older_than: u32,
+    /// Longest delay between two questions about one record. The shortest is 1s.
+    #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = positive_ms)]
+    max_backoff: u32,
+    /// The name in the records' history. Default: the local user. With a token, the token is recorded.
+    #[arg(long, value_name = "NAME", value_parser = actor)]
     actor: Option<String>,
+    /// Serve Prometheus metrics at http://HOST:PORT/metrics.
+    #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["once", "dry_run"])]
+    metrics_listen: Option<String>,
     #[command(flatten)]
-    many: dry_run::FromFile,
+    restores: Restores,
     #[command(flatten)]
-    outcome: OutcomeDetails,
+    log: LogFlags,
     #[command(flatten)]
     connection: Connection,
 }
 
-fn json_text(text: &str) -> Result<String, &'static str> {
-    Json::parse(text.as_bytes())
-        .map(|_| text.to_owned())
-        .map_err(|_| r#"it must be JSON, such as '{"code": "card_declined"}'"#)
+fn positive_ms(text: &str) -> Result<u32, String> {
+    Some(duration_ms(text)?).filter(|ms| *ms > 0).ok_or_else(|| "it must be longer than 0, such as 10s".to_owned())
 }
 
-/// The outcome that the SDKs record for `Declined`.
-fn declined(data: &str) -> Result<Json, Failure> {
-    let details = OutcomeDetails {
-        status: 422,
-        content_type: Some("application/json".to_owned()),
-        header: vec![("semel-declined".to_owned(), "true".to_owned())],
-        valid_until: None,
-    };
-    details.json(Some(data.into()))
+fn service(text: &str) -> Result<String, semel_client::Error> {
+    let pattern = text.trim();
+    let stem = pattern.strip_suffix('*').unwrap_or(pattern);
+    if !stem.is_empty() {
+        check_service(stem)?;
+    }
+    Ok(pattern.to_owned())
 }
 
-impl Resolve {
-    /// The record that gets the verdict.
-    fn record(&self) -> Result<RecordName, Failure> {
-        let (operation, key) = (self.operation.clone().unwrap_or_default(), self.key.clone());
-        let subject = Subject { operation, key, tenant: self.tenant.clone(), principal: self.principal.clone() };
-        subject.find(&self.connection, self.step.as_deref())
+fn actor(text: &str) -> Result<String, String> {
+    let max = limits::ACTOR_BYTES_MAX;
+    let is_valid = !text.trim().is_empty() && text.len() <= max && !text.contains(char::is_control);
+    is_valid.then(|| text.to_owned()).ok_or_else(|| format!("it must be 1 to {max} bytes of printable text"))
+}
+
+fn invalid<E: ToString>(flag: &'static str) -> impl Fn(E) -> Failure {
+    move |problem| Failure::Usage(format!("{flag}: {}", printable(&problem.to_string())))
+}
+
+impl Reconcile {
+    pub(crate) fn run(self) -> Result<(), Failure> {
+        logging::init("warn,semel=info", self.log.format());
+        node::open_many_files();
+        let runtime = tokio::runtime::Runtime::new().context("could not start the async runtime")?;
+        // Dropping the runtime cancels the open questions, which kills their commands.
+        runtime.block_on(async {
+            let (stop, mut hangups, settler) = (StopSignals::install()?, Hangups::install()?, OnceLock::new());
+            tokio::select! {
+                result = self.reconcile(&settler) => return result,
+                () = self.drain_at(stop, &settler) => {}
+                // The token, the secret and the certificates are read again whenever they are used.
+                () = hangups.reload_with(async || {}) => {}
+            }
+            if self.is_once() { Err(anyhow!("interrupted").into()) } else { Ok(()) }
+        })
     }
 
-    /// A forgotten `--step` must not make a step's result that of its request.
-    fn check(&self, node: &Node, record: &Json) -> Result<(), Failure> {
-        if self.key.is_none() && record.member("has_steps").is_some() && self.only_step(record).is_none() {
-            return Err(Failure::Usage(format!(
-                "say with --step which step this is about: {}. To end the whole request by hand, name it in full: {}",
-                view::of(node, record)?.map(|view| show::member(&view, "steps")).unwrap_or_default(),
-                subject::arguments(record)
+    /// Returns at Ctrl-C, or once the questions that were open at SIGTERM are settled.
+    async fn drain_at(&self, mut stop: StopSignals, settler: &OnceLock<Settler>) {
+        if stop.next().await == Signal::TERM
+            && let Some(settler) = settler.get()
+        {
+            systemd::stopping();
+            match tokio::time::timeout(millis(self.resolver_timeout) + DRAIN_MARGIN, settler.pause()).await {
+                // It stays paused until the process exits.
+                Ok(paused) => std::mem::forget(paused),
+                Err(_) => tracing::warn!("some answers were not recorded; the next reconciler asks again"),
+            }
+        }
+    }
+
+    /// The flag that names a database, and its value.
+    fn database(&self) -> Option<(&'static str, &str)> {
+        Some("--postgres").zip(self.postgres.as_deref()).or(Some("--mysql").zip(self.mysql.as_deref()))
+    }
+
+    fn is_once(&self) -> bool {
+        self.once || self.dry_run
+    }
+
+    async fn reconcile(&self, started: &OnceLock<Settler>) -> Result<(), Failure> {
+        let tenant = self.tenant.as_deref().filter(|tenant| !tenant.is_empty());
+        tenant.map(Tenant::parse).transpose().map_err(invalid("--tenant"))?;
+        if self.service.len() + usize::from(self.adopt) > SERVICES_MAX {
+            return Err(invalid("--service")(format!(
+                "at most {SERVICES_MAX} are allowed, counting --adopt; use a trailing *"
             )));
         }
-        if self.completed == Some(None) && !requests::is_item(record) {
+        // An empty SEMEL_SERVICE counts as unset.
+        let services = if self.service == [""] { Vec::new() } else { self.service.clone() };
+        let resolver = self.resolver().await?;
+        if services.is_empty() && self.operation.is_empty() {
             return Err(Failure::Usage(
-                "--completed needs a file with the result, or - for standard input; only an item needs none".into(),
+                "say which records this resolver knows: add --service NAME or --operation OP. It would answer no_effect \
+                 for any other job, which would then run twice"
+                    .into(),
             ));
         }
-        Ok(())
+        let builder = builder(&self.connection, tenant)?.follow_restores(self.restores.follow_restores);
+        let client = if self.is_once() { connect(builder, &self.connection).await } else { builder.connect_lazy() };
+        let metrics = ReconcileMetrics::zeroed();
+        let settler = Settler::new(&client.map_err(failure)?, resolver, self.options(Arc::clone(&metrics)));
+        let mut settler = settler.services(services, self.adopt).resend(!self.no_resend && self.database().is_none());
+        if let Some(rate) = self.rate {
+            settler = settler.rate(rate);
+        }
+        let settler = started.get_or_init(|| settler);
+        if self.is_once() {
+            settler.run_once().await.map_err(failure)?;
+            let note = if self.dry_run { " (dry run: nothing was changed)" } else { "" };
+            match self.log.format() {
+                Format::Json => tracing::info!("{}{note}", metrics.totals()),
+                Format::Text => eprintln!("semel reconcile: {}{note}", metrics.totals()),
+            }
+            return match metrics.errors() {
+                0 => Ok(()),
+                errors => Err(anyhow!("could not update {errors} record(s); run the command again").into()),
+            };
+        }
+        let server = match &self.metrics_listen {
+            Some(address) => Some(metrics::Server::start(address, Arc::clone(&metrics)).await?),
+            None => None,
+        };
+        if self.log.format() == Format::Json {
+            let metrics = server.as_ref().map(|server| tracing::field::display(server.address));
+            tracing::info!(endpoint = self.connection.endpoint, metrics, "settling open records");
+        } else {
+            eprintln!("semel reconcile: settling open records at {}", self.connection.endpoint);
+            if let Some(server) = &server {
+                eprintln!("  metrics    http://{}/metrics", server.address);
+            }
+            eprintln!("Ctrl-C stops it.");
+        }
+        tokio::select! {
+            Err(error) = settler.run_reporting(|open| metrics.listed(open)) => Err(failure(error)),
+            never = systemd::supervise("settling open records", async || {}) => match never {},
+            never = log_progress(&metrics) => match never {},
+        }
     }
 
-    /// That a request had no effect says the same of its only step. Every other verdict on a request means something
-    /// else for a step: after `--completed`, a worker would run the steps that a person has just done by hand.
-    fn only_step<'a>(&self, request: &'a Json) -> Option<&'a Json> {
-        let [step] = show::elements(request, "steps") else { return None };
-        let is_held =
-            |record| show::member(record, "state") == "indeterminate" && show::member(record, "waits_for") == "person";
-        (self.no_effect && is_held(request) && is_held(step)).then_some(step)
-    }
-
-    fn body(&self, record: &RecordName, version: &str) -> Result<Json, Failure> {
-        let mut members = Members::of(record);
-        members.text("version", version);
-        match &self.completed {
+    async fn resolver(&self) -> Result<Arc<dyn Resolver>, Failure> {
+        let trust = match &self.resolver_ca {
             Some(path) => {
-                let body = path.as_deref().map_or_else(|| Ok(b"null".to_vec()), read_input)?;
-                if self.step.is_some() && body.is_empty() {
-                    return Err(Failure::Usage(
-                        "the result is empty; give what the step returned as JSON, or null if it returns nothing"
-                            .into(),
-                    ));
-                }
-                members.text("verdict", "completed");
-                members.value("outcome", self.outcome.json(Some(body))?);
+                let pem = if path == "-" { read_input(path)?.into() } else { read_pem(path.as_ref())? };
+                Some(Trust::renewing(Some(pem), None).map_err(invalid("--resolver-ca"))?)
             }
-            None if let Some(data) = &self.declined => {
-                members.text("verdict", "completed");
-                members.value("outcome", declined(data)?);
-            }
-            None if self.no_effect => members.text("verdict", "no_effect"),
-            None => members.text("verdict", "unknown"),
-        }
-        let again = match &self.check_again_at {
-            None if self.unknown => Some(time_text(SystemClock::default().wall().plus_ms(CHECK_AGAIN_MS))),
-            at => at.clone(),
+            None => None,
         };
-        members.opt_text("check_again_at", again.as_deref());
-        members.text("actor", &self.actor.clone().unwrap_or_else(local_actor));
-        members.opt_text("evidence", self.evidence.as_deref());
-        members.opt_text("basis", self.basis.as_deref());
-        members.flag("correct", self.correct);
-        members.texts("services", &self.service);
-        // Asked again after a break, it gets the first answer.
-        members.text("request_id", &entropy::uuid().hyphenated());
-        Ok(members.json())
+        if let Some(url) = &self.url {
+            let secret = self.secret.as_deref().map(Secret::parse).transpose().map_err(invalid("--secret"))?;
+            return Ok(Arc::new(HttpResolver::new(url, secret, trust).map_err(invalid("--url"))?));
+        }
+        let Some((flag, database)) = self.database() else {
+            return Ok(Arc::new(
+                ExecResolver::new(self.exec.as_deref().unwrap_or_default()).map_err(invalid("--exec"))?,
+            ));
+        };
+        if self.operation.is_empty() {
+            return Err(invalid(flag)(
+                "name each operation that writes receipts to this table with --operation; any other has no receipt \
+                 there even when it took effect, and would run twice",
+            ));
+        }
+        let limit = millis(self.resolver_timeout);
+        let (checked, resolver): (_, Arc<dyn Resolver>) = if self.mysql.is_some() {
+            let receipts = Receipts::new(&self.table).map_err(failure)?.adopt(self.adopt);
+            let resolver =
+                MysqlResolver::new(database, &self.table, receipts, self.resolver_ca.as_deref(), self.dry_run)?;
+            (tokio::time::timeout(limit, resolver.check().map_err(|error| error.to_string())).await, Arc::new(resolver))
+        } else {
+            let resolver = PostgresResolver::new(database, &self.table, self.adopt, trust, self.dry_run)?;
+            (tokio::time::timeout(limit, resolver.check()).await, Arc::new(resolver))
+        };
+        let checked = checked.unwrap_or_else(|_| Err("the database did not respond in time".to_owned()));
+        checked.map_err(|problem| anyhow!("{flag}: {}", printable(&problem)))?;
+        Ok(resolver)
     }
 
-    pub(crate) fn run(self) -> Result<(), Failure> {
-        if let Some(path) = &self.many.file {
-            return dry_run::run(&self, path);
-        }
-        if let Some(path) = &self.many.apply {
-            return plan_file::apply(path, self.actor, &self.connection);
-        }
-        let (node, mut record) = (Node::of(&self.connection)?, self.record()?);
-        let mut request = None;
-        let version = match self.version {
-            Some(version) if self.key.is_some() && self.completed != Some(None) => version.to_string(),
-            given => {
-                let found = node.post("/v1/get", &Members::of(&record).json(), 0)?.json;
-                self.check(&node, &found)?;
-                let mut version = show::member(&found, "version");
-                if let Some(step) = self.only_step(&found) {
-                    record = requests::name_of(step, "record");
-                    version = show::member(&node.post("/v1/get", &Members::of(&record).json(), 0)?.json, "version");
-                } else if found.member("has_steps").is_some() {
-                    request = Some(found);
-                }
-                given.map_or(version, |version| version.to_string())
+    fn options(&self, metrics: Arc<ReconcileMetrics>) -> Options {
+        let defaults = Options::default();
+        let concurrency = if self.url.is_some() { defaults.concurrency } else { CONCURRENCY_COSTLY };
+        let (as_json, is_once) = (self.connection.json, self.is_once());
+        let observer = move |report: &Report| {
+            metrics.observe(report);
+            // Keys stay out of a service's log unless they are asked for.
+            if as_json || is_once {
+                // A closed pipe is no reason to stop settling.
+                let _ = writeln!(io::stdout(), "{}", line(report, as_json));
             }
         };
-        let mut answer = node.post("/v1/resolve", &self.body(&record, &version)?, 0).inspect_err(|failure| {
-            // The commands for its held steps.
-            if let (Failure::Refused { .. }, Some(request)) = (failure, &request)
-                && let Ok(Some(view)) = view::of(&node, request)
-            {
-                Naming { tenant: self.tenant.as_deref(), label: None }.advise(&self.connection, &view);
-            }
-        })?;
-        if let (Some(_), Json::Object(members)) = (&self.declined, &mut answer.json) {
-            members.push(("outcome_kind".to_owned(), "refusal".into()));
+        Options {
+            actor: self.actor.clone().unwrap_or_else(local_actor),
+            operations: self.operation.iter().map(|operation| operation.as_str().to_owned()).collect(),
+            timeout: millis(self.resolver_timeout),
+            concurrency: self.concurrency.map_or(concurrency, usize::from),
+            older_than: millis(self.older_than),
+            backoff_max: millis(self.max_backoff),
+            dry_run: self.dry_run,
+            observer: Some(Arc::new(observer)),
+            ..defaults
         }
-        print(&self.connection, &answer);
-        if self.no_effect && show::member(&answer.json, "state") == "indeterminate" {
-            note(
-                &self.connection,
-                "The verdict is recorded. This optional step stays indeterminate until a worker has run it.",
-            );
-        }
-        Ok(())
     }
 }
 
-#[derive(Debug, Args)]
-#[command(after_help = "Example: semel forget 'POST /v1/charges' order-7 --reason 'erasure request 4711'")]
-pub(crate) struct Forget {
-    #[command(flatten)]
-    record: RecordName,
-    /// Why it is erased. Stored in the record's history.
-    #[arg(long, value_name = "TEXT")]
-    reason: Option<String>,
-    #[command(flatten)]
-    connection: Connection,
+fn line(report: &Report, as_json: bool) -> String {
+    let (id, result) = (&report.record, metrics::result_name(report));
+    let detail = report.result.as_ref().map_or_else(ToString::to_string, |_| report.detail.clone());
+    if !as_json {
+        return printable(format!("{result:<15}  {}  {}  {detail}", id.operation, id.key).trim_end());
+    }
+    let record =
+        [("tenant", id.tenant()), ("principal", id.principal()), ("operation", &id.operation), ("key", &id.key)];
+    let record = Json::object(record.map(|(name, value)| (name, value.into())));
+    show::json(&Json::object([("record", record), ("result", result.into()), ("detail", detail.into())]).to_text())
 }
 
-impl Forget {
-    pub(crate) fn run(self) -> Result<(), Failure> {
-        let mut members = Members::of(&stored_name::find(&self.connection, self.record)?);
-        members.opt_text("reason", self.reason.as_deref());
-        ask(&self.connection, "/v1/forget", &members.json())
+async fn log_progress(metrics: &ReconcileMetrics) -> Infallible {
+    let mut logged = metrics.totals();
+    loop {
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+        let totals = metrics.totals();
+        if totals != logged {
+            tracing::info!("since the start: {totals}");
+            logged = totals;
+        }
     }
 }

@@ -7,12 +7,12 @@ use semel_core::{json::Json, limits};
 use semel_runtime::entropy;
 
 use super::{
-    records::{note, print, records_of},
     requests::{is_item, name_of},
     subject::Subject,
     view,
 };
 use crate::cli::shared::{
+    answer::{note, print, records_of},
     args::{Connection, Members, RecordName},
     call::Node,
     failure::Failure,

@@ -11,12 +11,13 @@ use semel_api::service::{
 };
 use semel_core::json::Json;
 
-use super::{requests::name_of, stored_name, support, view};
+use super::{requests::name_of, support, view};
 use crate::cli::shared::{
     args::{Connection, Members, RecordName},
     call::Node,
     failure::Failure,
     show::{elements, member},
+    stored_name,
 };
 
 /// The most candidates that an error names.

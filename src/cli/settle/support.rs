@@ -6,11 +6,11 @@ use semel_api::service::{read::search::FOUND_MAX, view::advice::settling_order};
 use semel_core::json::Json;
 
 use super::{
-    records::records_of,
     requests::{self, Table},
     view::{self, Naming},
 };
 use crate::cli::shared::{
+    answer::records_of,
     args::{Connection, Members, RecordName},
     call::Node,
     failure::Failure,

@@ -2,8 +2,8 @@
 
 use clap::Args;
 
-use super::records::{note, print};
 use crate::cli::shared::{
+    answer::{note, print},
     args::{Connection, Members, RecordName, pair},
     call::Node,
     failure::Failure,

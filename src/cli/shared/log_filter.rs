@@ -28,6 +28,7 @@ const MODULES: &[(&str, &str, &str)] = &[
 /// A public path, and the module path of events that belong to it.
 const RENAMED: &[(&str, &str)] = &[
     ("semel::archive", "semel_archive"),
+    ("semel::cli::reconcile::automatic", "semel::cli::settle::reconcile"),
     ("semel::config", "semel_node::config"),
     ("semel::node", "semel_node"),
     ("semel::node::sealing", "semel_node::encryption"),

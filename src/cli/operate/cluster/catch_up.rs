@@ -6,18 +6,16 @@ use anyhow::anyhow;
 use semel_core::{json::Json, limits};
 
 use super::{Joining, Member, RETRY_PAUSE};
-use crate::cli::{
-    settle::records::print,
-    shared::{
-        args::{AdminConnection, Connection, Members},
-        call::Node,
-        endpoints,
-        failure::Failure,
-        jobs::Watch,
-        progress::{self, POLL},
-        show,
-        standing::Standing,
-    },
+use crate::cli::shared::{
+    answer::print,
+    args::{AdminConnection, Connection, Members},
+    call::Node,
+    endpoints,
+    failure::Failure,
+    jobs::Watch,
+    progress::{self, POLL},
+    show,
+    standing::Standing,
 };
 
 pub(super) struct CatchUp {

@@ -16,8 +16,8 @@ use semel_storage::backup::manifest::parse_time;
 use super::{Member, RETRY_PAUSE, check_founders, member, node_list};
 use crate::cli::{
     access::token::kept_or_drawn,
-    settle::records::print,
     shared::{
+        answer::print,
         args::{AdminConnection, Connection},
         call::{Answer, Node},
         endpoints,

@@ -9,8 +9,9 @@ use semel_core::{json::Json, limits::PAGE_SIZE_MAX};
 use super::Target;
 use crate::cli::{
     operate::{node::single::SUPPORT_TOKEN, setup},
-    settle::{records::records_of, requests::Table},
+    settle::requests::Table,
     shared::{
+        answer::records_of,
         args::{Connection, Members},
         call::Node,
         failure::Failure,

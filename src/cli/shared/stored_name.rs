@@ -3,7 +3,7 @@
 use semel_core::{id::hex, json::Json, routes};
 use sha2::{Digest, Sha256};
 
-use crate::cli::shared::{
+use super::{
     args::{Connection, Members, RecordName},
     call::Node,
     failure::Failure,
