@@ -158,7 +158,7 @@ def test_rare_faults_in_edited_responses_of_a_real_node(box):
     finds(box, ["disks critical .*40s", "recovery critical", "issuers warning .*3h", "certificates unknown .*Upgrade"])
     text = box.run("doctor", status=1).stdout
     assert "-> Check the volume" in text and "\x1b" not in text
-    for state, advice in [("diverged", "restore.md"), ("unreachable", "set-address")]:
+    for state, advice in [("diverged", "rolled-back-disk.md"), ("unreachable", "set-address")]:
         status["members"][0]["state"] = state
         finds(box, [f"nodes critical node 1 .*{advice}"])
     stranger, _ = start_mock(box, lambda _: (200, json.dumps({**status, "node_id": 2, "cluster_id": "other"})))

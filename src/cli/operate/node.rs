@@ -103,7 +103,7 @@ pub(crate) struct Serve {
     #[arg(long)]
     print_config: bool,
     /// Run as the only node, from variables alone: it initializes and maintains itself. See
-    /// docs/operations/deployment.md.
+    /// docs/operations/containers.md.
     #[arg(long, env = "SEMEL_SINGLE_NODE", conflicts_with = "config", value_parser = Plain(clap::builder::BoolishValueParser::new()))]
     single_node: bool,
     /// Id of this node.

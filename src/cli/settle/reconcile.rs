@@ -29,12 +29,7 @@ use semel_core::{
 use semel_records::data::SERVICES_MAX;
 use semel_runtime::tls::Trust;
 
-use self::{
-    exec::ExecResolver,
-    metrics::ReconcileMetrics,
-    mysql::MysqlResolver,
-    postgres::PostgresResolver,
-};
+use self::{exec::ExecResolver, metrics::ReconcileMetrics, mysql::MysqlResolver, postgres::PostgresResolver};
 use crate::cli::{
     operate::node,
     shared::{

@@ -101,7 +101,7 @@ impl Standing {
             text += &self.notes();
         }
         if matches!(best.member("diverged"), Some(Json::Array(nodes)) if !nodes.is_empty()) {
-            text += "\nA disk was rolled back and acknowledged writes are missing. See docs/operations/restore.md\n";
+            text += "\nA disk was rolled back and acknowledged writes are missing. See docs/operations/rolled-back-disk.md\n";
         }
         if best.member("in_doubt") == Some(&Json::Bool(true)) {
             text += "\nThe cluster is in quarantine until `semel cluster end-quarantine`.\n";

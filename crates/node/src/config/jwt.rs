@@ -48,7 +48,7 @@ impl Source {
 }
 
 const ISSUER_EXAMPLE: &str = r#"
-# An identity provider whose JWTs are mapped to grants by rules. docs/operations/security.md lists all keys.
+# An identity provider whose JWTs are mapped to grants by rules. docs/operations/identity-providers.md lists all keys.
 # [[auth.issuer]]
 # name = "sso"
 # issuer = "https://sso.example/realms/main"

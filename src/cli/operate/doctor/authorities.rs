@@ -14,7 +14,7 @@ use super::{
 };
 use crate::cli::operate::setup;
 
-const GUIDE: &str = "See docs/operations/deployment.md#replace-a-ca.";
+const GUIDE: &str = "See docs/operations/certificates.md#replace-a-ca.";
 
 /// A node's CAs, by their fingerprints.
 struct Cas {

@@ -86,12 +86,12 @@ pub(super) fn recovery(survey: &Survey) -> Vec<Finding> {
         if is_set(metrics, "semel_backup_diverged") {
             let summary =
                 "the disks were rolled back: the backup has writes that the cluster lost, and uploads have stopped";
-            let advice =
-                "Restore from the backup, or give the cluster a new `backup.url` (docs/operations/restore.md).";
+            let advice = "Restore from the backup, or give the cluster a new `backup.url` \
+                          (docs/operations/rolled-back-disk.md#all-disks-were-rolled-back).";
             found.push(Finding::new(Critical, summary, advice));
         }
         if metrics.get("semel_diverged_members")? > 0.0 {
-            let advice = "Keep every data directory, and follow docs/operations/restore.md.";
+            let advice = "Keep every data directory, and follow docs/operations/rolled-back-disk.md.";
             found.push(Finding::new(Critical, format!("{node} has detected a rolled-back disk"), advice));
         }
         if metrics.get("semel_in_doubt")? > 0.0 {

@@ -143,7 +143,7 @@ fn problem(survey: &Survey, node: &Probe) -> Option<Finding> {
         ("diverged", _) => Finding::new(
             Critical,
             format!("{name} has a committed log that contradicts the cluster's"),
-            "Keep its data directory, and follow docs/operations/restore.md.",
+            "Keep its data directory, and follow docs/operations/rolled-back-disk.md.",
         ),
         (_, Err(why)) if node.meets(Obstacle::WaitsForVoters) => {
             Finding::new(Critical, format!("{name} is not ready: {why}"), START_ALL)

@@ -95,7 +95,7 @@ fn check_replacement(directory: &Directory, plan: &Plan, name: &str) -> Result<(
             old.contains(&new[0]) && (name != "peers" || new.contains(&old[0])),
             "nothing was written: {} and {} must both have the CA that issues before and after this renewal. Replace a \
              CA in three renewals: append the new one to the bundle, then put it first with its key, then remove the \
-             old one. See docs/operations/deployment.md#replace-a-ca",
+             old one. See docs/operations/certificates.md#replace-a-ca",
             directory.path(&original).display(),
             directory.path(&path).display()
         );

@@ -41,7 +41,7 @@ has_issuer() {
 check_peer_cas() {
     if has_issuer "$1" "$2" && has_issuer "$2" "$1"; then return 0; fi
     if has_issuer "$1" "$2" || has_issuer "$2" "$1"; then
-        fail "a step of replacing the peers' CA was not installed here: see docs/operations/deployment.md#replace-a-ca"
+        fail "a step of replacing the peers' CA was not installed here: see docs/operations/certificates.md#replace-a-ca"
     fi
     return 1
 }

@@ -1,4 +1,4 @@
-//! `[[auth.issuer]]` as it is written. docs/operations/security.md describes the keys.
+//! `[[auth.issuer]]` as it is written. docs/operations/identity-providers.md describes the keys.
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
