@@ -39,8 +39,8 @@ use crate::cli::shared::{
       --evidence 'the carrier lists it'
   semel resolve order=1234 --step ship --completed shipment.json --correct \\
       --evidence 'the tracking number was missing'
-  semel resolve newsletter 2030-01 --step mail/7 --completed \\
-      --evidence 'the provider lists it'
+  semel resolve newsletter 2030-01 --principal anonymous --step mail/7 \\
+      --completed --evidence 'the provider lists it'
   semel resolve charge order-7 --completed receipt.json --status 201 \\
       --evidence 'provider ledger, line 7'
   semel resolve charge order-7 --no-effect \\

@@ -22,7 +22,8 @@ use crate::cli::shared::{
 pub(crate) const CONTINUE_HELP: &str = "Examples:
   semel continue order=1234 --reason 'the provider is back'
   semel continue checkout --reason 'no step undoes the mail'
-  semel continue newsletter 2030-01 --unknown-items hold --reason 'restored'
+  semel continue newsletter 2030-01 --principal anonymous \\
+      --unknown-items hold --reason 'restored'
 
 If a call has its result, it may be held because a later step may have undone an optional one. This command then lets \
 workers retry that step. With only a function's name, it does so for all such calls of the function, and continues no others.
