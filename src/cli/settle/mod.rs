@@ -14,7 +14,7 @@ pub(super) mod forget;
 mod queue;
 pub(super) mod reconcile;
 pub(super) mod records;
-mod requests;
+pub(super) mod requests;
 pub(super) mod resolve;
 pub(super) mod steer;
 mod subject;
