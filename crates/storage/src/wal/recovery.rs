@@ -93,9 +93,9 @@ impl Candidate {
     /// segment was acknowledged, and it may lack the vote, so the previous segment counts as the newest.
     fn was_begun(&mut self, identity: &Identity) -> Result<bool, DiskError> {
         let mut reader = SegmentReader::new(&*self.file, self.bytes);
-        let behind = reader.scan_tail(HEADER_BYTES as u64, identity.salt(self.sequence))?;
-        self.salted = behind.salted;
-        Ok(behind.durable_upto >= HEADER_BYTES as u64)
+        let tail = reader.scan_tail(HEADER_BYTES as u64, identity.salt(self.sequence))?;
+        self.salted = tail.salted;
+        Ok(tail.durable_upto >= HEADER_BYTES as u64)
     }
 
     /// The file's previous sequence number, if it can be reused as the next segment without being zeroed. For that, it
@@ -248,8 +248,8 @@ pub(super) fn torn_beginning(disk: &dyn Disk, dir: &Path, unused: &[Candidate]) 
     while let Ok(frame) = reader.frame(at, header.salt)? {
         at += frame_bytes(frame.payload.len());
     }
-    let behind = reader.scan_tail(at, header.salt)?;
-    cut_torn_tail(disk, dir, &segment, at, &behind)
+    let tail = reader.scan_tail(at, header.salt)?;
+    cut_torn_tail(disk, dir, &segment, at, &tail)
 }
 
 /// Reads a segment's footer. Returns `None` if it is missing, invalid or left over from before recycling.
@@ -356,14 +356,14 @@ fn replay_newest(
         None => None,
         Some(no @ NoFrame::Kind(_)) => return Err(damage(&segment, at, Flaw::Frame(no))),
         Some(no) => {
-            let behind = reader.scan_tail(at, salt)?;
+            let tail = reader.scan_tail(at, salt)?;
             // It is damage if this offset had been synced. A frame's `durable_upto` can prove that, and so can a
             // footer, which is written only after all frames are synced.
-            if (behind.durable_upto > at || durable > at || footer.is_some()) && !planted!(DamageCut) {
+            if (tail.durable_upto > at || durable > at || footer.is_some()) && !planted!(DamageCut) {
                 return Err(damage(&segment, at, Flaw::Frame(no)));
             }
             match mode {
-                RecoveryMode::Repair => cut_torn_tail(disk, dir, &segment, at, &behind)?,
+                RecoveryMode::Repair => cut_torn_tail(disk, dir, &segment, at, &tail)?,
                 RecoveryMode::ReadOnly => None,
             }
         }
@@ -392,8 +392,8 @@ fn make_durable(segment: &Segment, durable_upto: u64, end: u64) -> Result<(), Wa
 
 /// Whether there is a partial write after the last valid frame, which ends at `at`. In a zero-filled file, any non-zero
 /// byte is one. A recycled file is full of stale bytes, so only the current salt counts there.
-pub(super) fn is_torn(segment: &Segment, at: u64, behind: &TailScan) -> bool {
-    behind.salted || (segment.header.recycled_from == 0 && behind.data_end > at)
+pub(super) fn is_torn(segment: &Segment, at: u64, tail: &TailScan) -> bool {
+    tail.salted || (segment.header.recycled_from == 0 && tail.data_end > at)
 }
 
 /// Copies the torn tail at `at` to a file, records the cut, and zeroes the tail. Returns `None` if there is no torn
@@ -403,12 +403,12 @@ fn cut_torn_tail(
     dir: &Path,
     segment: &Segment,
     at: u64,
-    behind: &TailScan,
+    tail: &TailScan,
 ) -> Result<Option<TornTail>, WalError> {
-    if !is_torn(segment, at, behind) {
+    if !is_torn(segment, at, tail) {
         return Ok(None);
     }
-    let end = behind.data_end.max(at + HEAD_BYTES as u64).min(segment.bytes());
+    let end = tail.data_end.max(at + HEAD_BYTES as u64).min(segment.bytes());
     let names = disk.list(dir)?;
     let mut copies: Vec<(u64, &String)> = names.iter().filter_map(|name| Some((copy_number(name)?, name))).collect();
     copies.sort_unstable();
@@ -434,7 +434,7 @@ fn cut_torn_tail(
     disk.sync_dir(dir)?;
     segment.file.zero_fill(at, segment.bytes())?;
     let file = segment.file.path().to_owned();
-    Ok(Some(TornTail { file, offset: at, bytes: end - at, frames: behind.frames, copy }))
+    Ok(Some(TornTail { file, offset: at, bytes: end - at, frames: tail.frames, copy }))
 }
 
 /// Whether the tail at `at` is a seal frame with one flipped bit and nothing after it. Removing that loses no data.
