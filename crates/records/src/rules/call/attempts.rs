@@ -7,11 +7,13 @@
 //!
 //! - R53 Once a caller may have been told that a call goes on, no failure frees its key, because that caller won't
 //!   retry. Example: `start` has returned, and the first step can't reach its provider. The call stays, and a worker
-//!   tries again. A call that is handed over by a process that shuts down is due at once.
-//! - R57 When attempts lapse in a row, without a new result or a late report, the call becomes due more and more
-//!   rarely. Example: a call that runs its worker out of memory would otherwise take down every worker in turn. Lapses
-//!   never hold a call, because the cause may lie elsewhere. Neither this delay nor those of R56 and R61 take more than
-//!   half of what is left of a step's resend window, since the step would need a person once that closes.
+//!   tries again. When a process shuts down and hands its call over, that is no failure, so the call is due at once.
+//! - R57 An attempt *lapses* if its lease ends without a report, as when its process dies. After several lapses in a
+//!   row, workers wait longer and longer before they take the call. A new result or a late report resets the count.
+//!   Example: a call that runs its worker out of memory would otherwise take down every worker in turn. Lapses never
+//!   hold a call, because the cause may lie elsewhere. This delay takes at most half of what is left of an open step's
+//!   resend window, since the step would need a person once that closes. The same limit applies to waiting for an inner
+//!   call (R56) or for an outcome (R61).
 //! - R58 A call is held as overdue after a day of reported failures without a new result. The time between two failures
 //!   counts for an hour at most, so a weekend without workers doesn't hold every open call.
 //! - R59 A call is listed for a person as soon as an attempt ends whose code can never succeed, because more attempts

@@ -3,9 +3,9 @@
 //! # Rules
 //!
 //! - R49 An open call that nobody runs is either due or held for a stated reason, so none is forgotten. Attempts are
-//!   spaced by a backoff, and their number has no limit, so an outage doesn't use them up. A worker never creates a
-//!   call: if the key was freed after the worker saw it in the queue, the caller may have been told that nothing
-//!   happened.
+//!   spaced by a backoff, and their number has no limit, so an outage doesn't use them up. A worker's claim only
+//!   resumes a call, and never creates one. Example: a worker sees a call in the queue, and the key is freed before its
+//!   claim arrives. The caller may have been told that nothing happened, so the call must not run.
 
 use std::{collections::BTreeSet, sync::Arc};
 

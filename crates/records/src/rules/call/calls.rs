@@ -4,8 +4,9 @@
 //!
 //! - R48 A call keeps its arguments and its steps' results while an optional step is open, because a worker must run
 //!   the function again to reach that step. After the call's result, only such steps run. Example: an order is answered
-//!   although its mail failed, and a worker sends the mail later. The result of an attempt that a restore has lost is
-//!   not recorded, because only another attempt can find its open optional steps.
+//!   although its mail failed, and a worker sends the mail later. If a restore has lost the attempt at that order, its
+//!   late result doesn't complete the call. The restored store may not know of the mail, so the function must run again
+//!   to rediscover its open optional steps.
 //! - R52 A call keeps the context of its first claim, such as the user's language, and is granted only to an attempt
 //!   that can restore it. Once the call has had a check or a wait, the attempt must support those too. Otherwise a
 //!   worker with an older SDK would run the same function differently.

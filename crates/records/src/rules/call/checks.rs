@@ -5,11 +5,12 @@
 //!
 //! # Rules
 //!
-//! - R60 A step with a check that may have acted is granted again, to ask its provider. It may send its request again
-//!   only as R15 allows. A result that the check finds counts at once. A refusal or "not found" counts only if the
-//!   check began `settles_after` after the last attempt that may have acted, because the provider may not show a
-//!   request earlier. While the resend window is open, "not found" never counts: the step is sent again, which is safe
-//!   either way. If an earlier attempt later reports a success that the check has denied, the call stops for a person.
+//! - R60 A *check* is a step's function that asks the provider what became of an attempt. If an attempt may have acted,
+//!   the step is granted again so that its check can run. It may send its request again only as R15 allows. A result
+//!   that the check finds counts at once. A refusal or "not found" counts only if the check began at least
+//!   `settles_after` later than the last attempt that may have acted, because the provider may not show a request
+//!   earlier. While the resend window is open, "not found" never counts: the step is sent again, which is safe either
+//!   way. If an earlier attempt later reports a success that the check has denied, the call stops for a person.
 
 use std::sync::Arc;
 

@@ -2,11 +2,11 @@
 //!
 //! # Rules
 //!
-//! - R80 A step that asks for a person is not granted again, nor freed by a resolver, because it would only ask again.
-//!   That ends with a verdict or an operator's `continue`. Its call is never freed, and is held unless the step is
-//!   optional. Example: a step finds that the bank has booked another amount. A due call that a worker's SDK can't run
-//!   (R52) is listed for a person too, until an attempt begins. It stays due, because another worker may be able to run
-//!   it.
+//! - R80 A step can ask for a person, for example when it finds that the bank has booked another amount. It is then
+//!   neither granted again nor freed by a resolver, because it would only ask again. That ends with a person's verdict
+//!   or an operator's `continue`. Its call is never freed, and is held unless the step is optional. A due call is also
+//!   listed for a person when a worker's SDK lacks a feature that it needs (R52), until an attempt begins. That call
+//!   stays due, because another worker may be able to run it.
 
 use semel_core::id::{Tenant, Time};
 

@@ -5,25 +5,27 @@
 //!
 //! # Rules
 //!
-//! - R75 Only the running attempts of a step and of its call can claim or begin an item, and none can after a stop. So
-//!   a worker that has been replaced sends no further mail. If a restore may have lost steps of the call, each unknown
-//!   item counts as lost, as a step does (R35). R79 says what becomes of those.
+//! - R75 An item can be claimed or begun only while the attempts at its step and at its call are both running, and not
+//!   after an operator has stopped the call. So a worker that has been replaced sends no further mail. If a restore may
+//!   have lost steps of the call, each item that the store doesn't know may have run, like an unknown step (R35). R79
+//!   says what becomes of those.
 //! - R76 A finished item is kept exactly as long as its step's record, whatever its own windows are. So a mailing that
 //!   takes weeks doesn't send its first mails again.
 //! - R77 A step with items counts as an effect, and gets no result while an item is open, which that result would hide.
 //!   An item's outcome counts as a new result of its call, so a long mailing with some failures doesn't become overdue
 //!   (R58). Settling an item wakes the call.
-//! - R78 An outage of the provider doesn't leave the whole list to a person. Once `limit + 2` items in a row have begun
-//!   without an outcome, each further one waits twice as long as the last. Example: the mail server times out on every
-//!   mail. With `limit=1`, three are tried at once, the fourth after 2 s, and the fifth 4 s later. A staged item counts
-//!   as one with the limit 1.
-//! - R95 An item can fail in the same ways as a step. One that asks for a person is held, even under `resend`. One that
-//!   waits is no failure, because its provider has answered. One that was released counts toward R78 only the first
-//!   time, and for a wait of 30 s at most, so a few addresses that always fail don't stall the list. A person can give
-//!   a released item an outcome while its step is open.
-//! - R96 After an operator has continued a step with items that asked for a person, its grants say so, until a new item
-//!   begins. Example: an SDK finds two different items with one id, and asks for a person. Without this, the next
-//!   attempt would find the same pair and ask again.
+//! - R78 If the provider is down, every item that begins may end up held for a person. So once `limit + 2` items in a
+//!   row have begun without an outcome, each further one waits twice as long as the last. `limit` is how many items the
+//!   step runs at once. Example: the mail server times out on every mail. With `limit=1`, three are tried without a
+//!   delay, the fourth after 2 s, and the fifth 4 s later. For a staged item, which is claimed ahead and begun later,
+//!   the limit is 1.
+//! - R95 An item can end in the same ways as a step. One that asks for a person is held, even under `resend`. One that
+//!   waits for its outcome is no failure for R78, because its provider has answered. One that is released, because it
+//!   had no effect, counts toward R78 only the first time, and delays the next item by 30 s at most. So a few addresses
+//!   that always fail don't stall the list. A person can give a released item an outcome while its step is open.
+//! - R96 A step with items can ask for a person (R80). If an operator then continues its call, the step's later grants
+//!   tell the SDK that this was accepted, until a new item begins. Example: an SDK finds two different items with one
+//!   id, and asks for a person. Without this, the next attempt would find the same pair and ask again.
 
 use std::sync::Arc;
 

@@ -1,14 +1,18 @@
 //! Calls inside calls (R55, R56 and R68).
 //!
-//! A *link* is a required `retry` step that stands for an inner call. It is listed with the steps that may have acted.
-//! Running it again is safe, because the inner call has a record of its own.
+//! When a durable function calls another, the *inner call* gets a record of its own. The outer call gets a *link*: a
+//! required `retry` step that stands for the inner call. If the inner call is made inside a step's function, that step
+//! is the link's *enclosing step*.
 //!
 //! # Rules
 //!
-//! - R55 A link counts as an effect, because its inner call may act. It may always run again, because that call has its
-//!   own record. An attempt must reach and finish it like any required step, unless its SDK doesn't support links, or
-//!   the step around the link already has its result. While the inner call is open, neither the link nor that step
-//!   takes a verdict: the outer function might go on to undo something that has yet to happen.
+//! - R55 A link counts as a step that may have acted, because its inner call may act. Yet it may always run again,
+//!   because the inner call's own record prevents a repeat. Like any required step, it must be reached (R45) and
+//!   finished before the outer call completes. That isn't required of an attempt whose SDK doesn't support links, nor
+//!   once the enclosing step has a result, because a replayed step doesn't make its inner calls again. While the inner
+//!   call is open, a verdict on the link or on its enclosing step is refused. Example: `checkout` calls `ship`, which
+//!   is held. If a person declined the link, `checkout` would refund an order that may still ship. They must settle
+//!   `ship` instead.
 //! - R56 While a link and its inner call are open, the outer call is not due, because an attempt could only wait again.
 //!   It becomes due when the inner call ends, or when the wait of another of its steps does. If the inner call is held,
 //!   so is the outer one.

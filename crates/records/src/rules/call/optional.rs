@@ -6,10 +6,10 @@
 //!
 //! # Rules
 //!
-//! - R64 A worker retries an optional step only after its call's result, if only optional steps began after it, and
-//!   neither the call nor a required step was declined. Any of those may mean that the function has undone the step.
-//!   Example: `book` fails, and `cancel` runs; retrying `book` would leave a booking. A person decides in such cases:
-//!   `continue` lets the call's optional steps run again.
+//! - R64 A worker retries a failed optional step once its call has a result, and not before. It doesn't retry the step
+//!   if the function may have undone it. That is assumed if a required step began after it, or if the call or one of
+//!   its required steps was declined. Example: `book` fails, and `cancel` runs; retrying `book` would leave a booking.
+//!   A person decides in such cases: `continue` lets the call's optional steps run again.
 
 use semel_core::{
     id::{Tenant, Time},
@@ -33,8 +33,9 @@ pub(crate) fn in_doubt(state: &impl State, tenant: &Tenant, before: &Terms, comp
     open_among(state, tenant, if is_declined { all } else { &all[..last_required] }, now)
 }
 
-/// A call begins a new `retry` step, which may be an undo too. The call doesn't keep the place of such a step among the
-/// others, so its result would be too late to tell.
+/// Supersedes a call's open optional steps when it begins a new required `retry` step (a read), which may be an undo
+/// too. That can't wait for the call's result, because the call doesn't store where a read stands among its other
+/// steps.
 pub(crate) fn note_new_read(state: &mut impl State, call: &RecordRef, now: Time) {
     let Some(head) = state.load(call) else { return };
     let open = open_among(state, &call.tenant, head.terms.started(), now);

@@ -8,9 +8,11 @@
 //!   counts as no effect, and needs no verdict when its call ends. A first attempt may run it without a claim, and send
 //!   the result with its next write. No later step starts unless that result is recorded, because the next attempt must
 //!   see the value on which an effect rests.
-//! - R93 A later attempt may run a read without a claim too (R46), unless a restore may have lost steps of its call.
-//!   Such a read may also report a wait instead of a result, so that a poll needs no claim of its own. If that report
-//!   is refused, the attempt counts as failed, because the call would otherwise wait for nothing.
+//! - R93 A later attempt may run a read without a claim too (R46), which saves a round trip. It may not if a restore
+//!   may have lost steps of its call, because it then can't tell a new read from a finished one. A read without a claim
+//!   may report a wait (R61) instead of a result. Example: a step polls a bank, sees "pending", and asks to run again
+//!   in a minute, all in one command. If the store refuses that report, the attempt counts as failed. Otherwise the
+//!   call would be marked as waiting, although none of its steps waits.
 
 use semel_core::{
     id::Time,

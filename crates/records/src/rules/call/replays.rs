@@ -6,9 +6,10 @@
 //!
 //! # Rules
 //!
-//! - R92 An attempt can reach (R45) a finished step or an open read by reporting it, instead of claiming it. So a call
-//!   with 100 finished steps doesn't need 100 claims in every attempt. A read that is reported this way counts as
-//!   running, and not as failed (R44). The call gets no result until that read's own is recorded.
+//! - R92 An attempt must reach every step of the earlier ones (R45). It may do so by listing them in one report,
+//!   instead of claiming each. So a call with 100 finished steps doesn't need 100 claims in every attempt. The report
+//!   may also list a read (R46) that has no result yet, and that the attempt runs without a claim. That read then
+//!   counts as running, and not as failed (R44). The call can't complete until the read's result is recorded.
 
 use std::collections::BTreeSet;
 

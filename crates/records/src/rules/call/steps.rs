@@ -13,9 +13,9 @@
 //!
 //! - R30 A step starts only with the fence of its request's running attempt. Otherwise a process that has lost its
 //!   lease could start steps beside the one that has taken over.
-//! - R31 A request with steps has no effect outside of them, so it may run again at once, but only as a request with
-//!   steps. Once a step may have acted, nothing frees the request, because a fresh run would repeat that step. While no
-//!   step may have acted, a failure needs no verdict.
+//! - R31 A request with steps has no effect outside of them, so after a failure it may run again at once. The new
+//!   attempt must use steps too, so that it replays the finished ones. Once a step may have acted, nothing frees the
+//!   request's key, because a fresh run would repeat that step. Until then, a failure needs no verdict.
 //! - R32 A finished step keeps its result for as long as its request is open, whatever its own windows are. Example: an
 //!   order is charged, and then held for a month. When it goes on, the charge must be replayed and not run again.
 //! - R33 While a required step is running or held, its request gets no further attempt, which could only wait for that
@@ -23,8 +23,10 @@
 //!   claimed that step's result. Example: a charge times out, and the code falls back to a second provider. That step
 //!   is refused, because the first charge may have gone through.
 //! - R34 A request completes only when none of its required steps is open, so that its outcome hides no unknown effect.
-//!   An optional step that it has left behind for good can't be freed, because nothing would run it again. While the
-//!   request is open, an optional step whose attempts were all released may run again even under `hold`, because it has
+//!   It may complete while an optional step is open. The verdict `no_effect` is refused for such a step if no attempt
+//!   would run it again, because its effect would be silently lost. Example: a request has finished without its mail,
+//!   and no worker will retry that. A person must send the mail, and resolve the step as completed. While its request
+//!   still wants it, an optional step whose attempts were all released may run again even under `hold`, because it has
 //!   never acted.
 //! - R63 A step's resend window begins with its first attempt that may have acted, because the provider can't forget a
 //!   key that it has never seen. Example: a mail server refuses connections for two days. The mail is still sent

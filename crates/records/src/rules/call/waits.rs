@@ -9,17 +9,19 @@
 //!   doesn't count as indeterminate, because nothing is wrong. Example: a bank transfer is pending for three days, and
 //!   raises no alert. The key is never freed or cancelled, because the caller may have acted on the wait's data. After
 //!   28 days without a new result, the call is held as overdue.
-//! - R62 After a wake, every waiting step looks once more, even if the wake came while the attempt was running.
-//!   Example: a webhook arrives just after the step has seen "pending", and before its wait is stored. The steps also
-//!   look again after a new label and after a restore, because a wake may have been missed then. A wake shortens only a
-//!   wait, a backoff and a pause (R81), and never a delay that guards against a second effect.
+//! - R62 A *wake* tells a call that its outcome may have arrived, and finds the call by one of its labels. Every
+//!   waiting step then runs once more, even if the wake came while the attempt was running. Example: a webhook arrives
+//!   just after the step has seen "pending", and before its wait is stored. The steps also run again after a new label
+//!   and after a restore, because a wake may have been missed then. A wake shortens only a wait, a backoff and a pause
+//!   (R81), and never a delay that guards against a second effect.
 //! - R81 When a provider asks for a pause, its step doesn't run before the end of it, whether a worker or a caller
 //!   asks. The call is not freed meanwhile, because a free key would forget the pause. Example: after
 //!   `Retry-After: 60`, a user who clicks again doesn't reach the provider. The pause takes at most half of what is
 //!   left of a resend window. A wake or an operator's `continue` ends it.
-//! - R82 Every value that a label has had wakes its call, until the call has nothing left to do. Example: a call sets
-//!   `payment` to the id of a first payment, and then to that of a second. A late webhook for the first still wakes it.
-//!   A value counts as a new label (R62) only once, so a replay that sets it again doesn't cut every wait short.
+//! - R82 A wake finds a call by every value that its label has had, until the call has nothing left to do. Example: a
+//!   call sets `payment` to the id of a first payment, and then to that of a second. A late webhook for the first still
+//!   wakes it. Setting a label makes the waiting steps run again (R62), but only the first time for each value.
+//!   Otherwise every replay would set it again, and cut every wait short.
 
 use std::sync::Arc;
 

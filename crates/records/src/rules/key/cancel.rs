@@ -14,10 +14,10 @@
 //! - R37 Until its evidence window ends, no request is granted or begins under any name of a cancelled key. The same
 //!   holds while the cancellation is pending. Example: a client gives up on a slow request and cancels its key. When
 //!   the request arrives after all, it is refused.
-//! - R40 The answers "cancelled" and "no effect" promise that nothing has acted or will act. If one rested on a wrong
-//!   statement, an attempt's report of its success takes it back, so that the store never hides an effect that it knows
-//!   of. Example: a person finds no charge and frees the key, and the slow attempt then reports its charge. The record
-//!   is completed. If it is a step, its request is reopened too.
+//! - R40 The answers "cancelled" and "no effect" promise that nothing has acted or will act, but a person's verdict can
+//!   be wrong. If an attempt then reports its success, that overrules the answer, so that the store never hides an
+//!   effect that it knows of. Example: a person finds no charge and frees the key, and the slow attempt then reports
+//!   its charge. The record is completed. If it is a step, its request is reopened too.
 
 use std::sync::Arc;
 

@@ -9,10 +9,11 @@
 //!   effect has happened. If another attempt is running, the report waits, and counts once that attempt fails. This
 //!   also holds for an attempt whose grant a restore has lost. A fence that was never granted for the request reports
 //!   nothing. Example: a handler outlives its lease and then succeeds. Its report spares a person the look-up.
-//! - R41 An earlier attempt's outcome is not recorded if a later attempt may have done something that it doesn't tell.
-//!   That applies to a refusal, to the outcome of a request whose later attempt has started further steps, and to the
-//!   result of a required `resend` step. Example: the first attempt reports "card declined" late, when the second may
-//!   have charged the card. For a request with steps, the later attempt may also be one that a restore has lost.
+//! - R41 A late report (R25) is not recorded if a later attempt may have done something that the report would hide.
+//!   Example: the first attempt reports "card declined" late, when the second may have charged the card. Besides such a
+//!   refusal, this applies to the outcome of a request whose later attempt has started further steps. It also applies
+//!   to the result of a required `resend` step, because that result may be a provider's refusal too. For a request with
+//!   steps, the later attempt may be one that a restore has lost.
 
 use std::sync::Arc;
 

@@ -8,15 +8,18 @@
 //!
 //! - R22 A claim starts a new record only if none of its names has a record, or is reserved for one. Example: a deploy
 //!   renames `pay` to `charge`. A retry lists both names, finds the outcome under `pay`, and doesn't run again.
-//! - R23 A claim reserves its other names for its record. Each of them answers for that record as long as it exists,
-//!   and blocks nothing afterwards. Example: during a rolling deploy, new code runs a key as `charge`, and the retry
-//!   reaches old code, which knows only `pay`. A guest's reservation also answers a user's claim under a name that
-//!   users share, because it may be that user's request from before the route had a login.
-//! - R24 A fingerprint of a former scheme doesn't match a record that has one of a higher scheme. The former scheme may
-//!   overlook a field, so two different requests could look equal in it.
-//! - R28 A name answers only for the user and the request that it was taken for, because one name can come about in
-//!   several ways. Example: a name is reserved for a record, which expires, and another request reuses that record's
-//!   key. The reservation doesn't lead to the new request. Nor does one user's reservation answer another user.
+//! - R23 A claim *reserves* its other names: it stores a pointer to its record under each. A claim under such a name
+//!   gets that record's answer as long as the record exists, and runs as new afterwards. Example: during a rolling
+//!   deploy, new code runs a key as `charge`, and the retry reaches old code, which knows only `pay`. A reservation
+//!   made by a *guest*, a caller without a user, also answers a signed-in user who lists that name. It may be that
+//!   user's own request, from before the route had a login.
+//! - R24 A *scheme* is a numbered way to compute a fingerprint. A claim can also bring fingerprints of former schemes,
+//!   to match the records of older code. Those don't count against a record that has a fingerprint of a higher scheme.
+//!   Example: scheme 1 overlooks the currency, and scheme 2 includes it. Payments of 10 euros and of 10 dollars would
+//!   look equal in scheme 1.
+//! - R28 Unrelated requests can arrive at the same name, so a reservation counts only for the user and the request that
+//!   made it. Example: a name is reserved for a record, which expires, and another request reuses that record's key.
+//!   The reservation doesn't lead to the new request. Nor does one user's reservation answer another user.
 //! - R39 No claim, read or cancellation shows or ends another user's request, whichever name leads to it. Example:
 //!   Ann's id is stored as its hash, and another user picks that hash as their own id. What is stored for Ann doesn't
 //!   count for that user. If a new record of theirs would displace hers, they get a conflict.

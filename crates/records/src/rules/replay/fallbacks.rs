@@ -6,8 +6,8 @@
 //!
 //! - R47 A failed step of an unqueued request runs again only after the attempt has reached every step that started
 //!   after its failure, because one of those may be its fallback. Example: `charge_a` fails, and the handler runs
-//!   `charge_b`. If a retry ran `charge_a` first, the customer would pay twice. R45 applies to such a request only once
-//!   an attempt has been seen to diverge.
+//!   `charge_b`. If a retry ran `charge_a` first, the customer would pay twice. Unlike a call (R45), such a request may
+//!   start a new step before it has reached all earlier ones, until one of its attempts has been seen to diverge.
 
 use semel_core::{id::Time, refusal::Refusal};
 

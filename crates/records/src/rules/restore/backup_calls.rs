@@ -6,12 +6,14 @@
 //!
 //! # Rules
 //!
-//! - R86 The operator can state that no call of the backup has acted, finished or been cancelled in the gap. Those
-//!   calls then count as having lost no step, and a worker runs each whose caller was told that it goes on (R53).
-//!   Example: all workers were stopped before the last backup, so thousands of waiting calls need no decision each.
-//! - R87 That statement covers only what the operator can know. It doesn't cover a call that the backup lacks, one that
-//!   the gap of an earlier restore may have affected, or one for which a receipt or a late report shows that a lost
-//!   attempt did act.
+//! - R86 With `semel cluster trust-calls`, the operator states that no call of the backup has acted, finished or been
+//!   cancelled in the gap, the period whose writes are lost. Those calls then count as having lost no step, and a
+//!   worker runs each whose caller was told that it goes on (R53). Example: all workers were stopped before the last
+//!   backup, so thousands of waiting calls need no decision each.
+//! - R87 `trust-calls` (R86) speaks only of the calls in this backup, and only of this restore's gap. So it releases
+//!   neither a call that the backup lacks, nor one that may have lost steps in an earlier restore. Evidence also
+//!   overrules it. Example: a step's receipt or late report has a fence from the gap. Its call did act there, so that
+//!   call's unknown steps count as lost after all (R35).
 
 use semel_core::{
     id::{Fence, Position, Time},

@@ -6,10 +6,11 @@
 //!
 //! # Rules
 //!
-//! - R65 A call that a restore may have lost waits before its first effect, if its function is known to have a step
-//!   that would hold it later. Otherwise every new order in a quarantine would be charged, and then be held before it
-//!   ships. The call goes on as R51 says, or as a new call once the operator has stated that every lost request is
-//!   recorded.
+//! - R65 In a quarantine, a new call looks like one that the restore has lost, so some kinds of step hold it for a
+//!   person. If its function is known to have such a step, the call waits before its first effect instead of stopping
+//!   halfway. Example: without this, every new order would be charged, and then be held before it ships. The call goes
+//!   on once it is proven new (R43), an operator continues it, or the operator states that every lost request is
+//!   recorded (`semel cluster end-quarantine --all-recorded`).
 
 use super::{backup_calls, losses::loss, marks::Mark};
 use crate::{

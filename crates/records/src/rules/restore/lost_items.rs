@@ -7,10 +7,11 @@
 //!
 //! # Rules
 //!
-//! - R79 A call that reaches an item which a restore may have lost is held until an operator decides, once for all of
-//!   its items. Either they run, together with those that were running at the backup, or each of them is held. A
-//!   further restore needs a further decision. An item under `resend` needs none in the first half of its window,
-//!   because the provider ignores a repeat.
+//! - R79 After a restore, an item that the store doesn't know may have run already. A call that reaches one is held
+//!   until an operator decides for all of its items, with `semel continue --unknown-items`. Under `run` they run, and
+//!   so do those that were running at the backup. Under `hold` each of them is held. A further restore needs a further
+//!   decision. An item under `resend` needs none in the first half of its resend window, because the provider ignores a
+//!   repeat.
 
 use semel_core::{
     id::Time,

@@ -1,16 +1,22 @@
-//! The quarantine after a restore or a disk rollback: which writes may be lost, and which requests that affects (R21 and R66).
+//! The quarantine after a restore or a disk rollback: which writes may be lost, and which requests that affects (R21
+//! and R66).
+//!
+//! The *gap* is the period whose writes are lost, from the backup's last write until the old cluster stopped. A *lost
+//! attempt* is one that was granted in the gap. The *quarantine* lasts from the restore until an operator ends it.
 //!
 //! # Rules
 //!
-//! - R21 A restored backup lacks the keys that ran after it was taken. So in a quarantine, an unknown key is stored as
-//!   a failed attempt with the claim's own method, and is repeated only if that method allows it. The attempt is taken
-//!   to have begun at the start of the gap, and to have renewed its lease until the gap's end. A request that was
-//!   created after the gap is new, and runs.
-//! - R66 An unknown request that may repeat a lost one under another name is still held after the quarantine has ended,
-//!   because the operator has recorded the lost request under one name only. Example: a form is sent again with a new
-//!   key, and only its content shows that it is a duplicate. Such a request is held for its duplicate window after the
-//!   gap. One whose operation is being renamed is held for a day, unless it lists its former name and the operator has
-//!   stated that every lost request is recorded (R65).
+//! - R21 A restored backup lacks the keys that ran in the gap, so an unknown key may have run already. In a quarantine
+//!   it is therefore stored as a failed attempt with the claim's own `on_failure` method, and runs only if that method
+//!   allows a repeat (R15). Example: under `hold` it waits for a person, and under `resend` it is sent again while the
+//!   provider remembers its key. That attempt is assumed to have begun at the start of the gap, and to have renewed its
+//!   lease until the gap's end. A request that was created after the gap is new, and runs.
+//! - R66 Once the quarantine has ended, unknown keys run again. But a retry can arrive under another name than the lost
+//!   request had, and would then miss the record that the operator has made for it. So two kinds of unknown request
+//!   stay held for a while. The first is one that is recognized by its content, such as a form that is sent again with
+//!   a new key. It is held until one duplicate window after the gap. The second is one whose operation is being
+//!   renamed, which is held until a day after the gap. If its claim lists the former name, it finds a record under
+//!   either name, so it runs as soon as the operator has stated that every lost request is recorded (R65).
 
 pub use super::losses::loss;
 use semel_core::{id::Time, planted};

@@ -6,12 +6,13 @@
 //!
 //! # Rules
 //!
-//! - R70 A cancellation or a stop that a restore has lost still holds its request, because somebody was told that it
-//!   won't run. That works even if the restored state lacks the request's record, the key that encrypted it, or the
-//!   quota for it.
-//! - R71 While a lost cancellation or stop may be missing, no claim is granted, because any request could be the
-//!   cancelled one. Example: the end of the backup's log was unreadable. An operator repeats the cancellations from the
-//!   application's own records, and then resumes claims.
+//! - R70 A cancellation or a stop that a restore has lost is repeated in the restored cluster, because somebody was
+//!   told that the request won't run. Example: an order is cancelled after the backup, and its retry arrives after the
+//!   restore. It must not run. That works even if the restored state lacks the request's record, the encryption key for
+//!   it, or the quota for it.
+//! - R71 If a restore may have missed some of the cancellations and stops that it must repeat (R70), no claim is
+//!   granted, because any request could be a cancelled one. Example: the end of the backup's log was unreadable. An
+//!   operator repeats the cancellations from the application's own records, and then resumes claims.
 
 use semel_core::{
     id::{KeyedHash, Position, Time},

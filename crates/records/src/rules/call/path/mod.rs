@@ -8,8 +8,8 @@
 //!
 //! - R44 After a required step's error, the attempt starts no new step and records no result, because the next attempt
 //!   may get a result from that step and go another way. Example: `charge` times out, and the code catches that and
-//!   returns "payment failed". The store refuses this result. A failure frees the key only if no step may have acted,
-//!   and the attempt has a caller to tell.
+//!   returns "payment failed". The store refuses this result. The failed attempt frees the call's key only if no step
+//!   may have acted, and only if a caller ran it. A worker has no caller who would see the error and retry.
 //! - R45 An attempt starts no new step, and records no result, until it has reached every step of the earlier attempts,
 //!   even one that failed. Otherwise two versions of the code could each do half of a call. Example: a deploy renames
 //!   `charge` to `pay`. An open call that has charged is held as diverged, and doesn't pay again.
