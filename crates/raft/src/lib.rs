@@ -22,8 +22,9 @@
 //! - A deposed leader that is still running can't grant anything, because it can't commit. Nor can it serve a stale
 //!   read (C5).
 //! - A wrong clock on the new leader can't expire the owner's lease early, because leases use the cluster time in the
-//!   log (`pipeline::cluster_time`). When a lease does expire, the record remains. The outcome is unknown, so by
-//!   default the key is held instead of being granted again.
+//!   log (`pipeline::cluster_time`). When a lease does expire after the effect may have begun, the outcome is unknown,
+//!   so by default the key is held instead of being granted again. If the claim was only staged and its effect never
+//!   began, the next claim takes it over.
 //!
 //! Raft assumes that a disk never forgets a synced write. `cluster::rejoin` checks that after every restart, and
 //! `cluster::rollback` quarantines the cluster if a whole quorum has forgotten one.
@@ -51,7 +52,9 @@
 //!
 //! # Invariants
 //!
-//! - C1. A command's result is returned only after its entry is durable on a quorum, and has been applied on this node.
+//! - C1. A command's result is returned only after its entry is durable on a quorum, and the leader has applied it. A
+//!   follower also waits to apply the entry itself, but returns the result anyway if that times out (F3 in
+//!   `pipeline::forward`).
 //! - C2. A caller that disconnects stops waiting, but its command is not cancelled.
 //! - C3. The log is purged only up to the older of two verified snapshots, and never within
 //!   [`PURGE_MARGIN_ENTRIES`](semel_core::limits::PURGE_MARGIN_ENTRIES) of the applied index.

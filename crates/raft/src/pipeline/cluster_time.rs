@@ -32,9 +32,11 @@ use semel_runtime::clock::Monotonic;
 const RATE_EVEN: u64 = 1000;
 const RATE_SLOW: u64 = 500;
 const RATE_FAST: u64 = 1050;
-/// The rate changes by this much to follow a step of the wall clocks, which corrects 86 s a day.
+/// After the wall clocks have stepped, cluster time runs faster or slower by this many thousandths to approach them.
+/// That closes the difference by 86 s a day.
 const RATE_STEP_CORRECTION: u64 = 1;
-/// How long that correction continues without a new comparison, ms.
+/// How long the rate stays changed by `RATE_STEP_CORRECTION`, ms. It then returns to normal, unless a new comparison
+/// has shown that the wall clocks still differ.
 const STEP_CORRECTION_MS: u64 = 10_000;
 /// The largest difference from the quorum time that is treated as drift rather than as a step, ms.
 const DRIFT_MS_MAX: u64 = 5000;
@@ -76,7 +78,7 @@ pub(crate) struct ClusterTime {
     /// Cluster time at `anchored`, in µs.
     at_us: u64,
     anchored: Monotonic,
-    /// The rate until `corrected`. After that it is `RATE_EVEN`.
+    /// The rate of cluster time until the monotonic clock reaches `corrected`. After that it is `RATE_EVEN`.
     rate: u64,
     corrected: Monotonic,
     floor: Time,

@@ -162,8 +162,8 @@ impl DiskGuard {
         self.quorum.store(self.quorum_refusal().map(Arc::new));
     }
 
-    /// Refuses if too few voters have space, because their entries could never commit. It applies only if at least one
-    /// has reported a full disk, so that a plain outage gets its own error.
+    /// The error for writes if too few voters have space to commit an entry. At least one of them must have reported a
+    /// full disk, so that nodes which are merely down aren't reported as full.
     fn quorum_refusal(&self) -> Option<Refusal> {
         let tracker = &self.peers.tracker;
         let metrics = self.raft.server_metrics();

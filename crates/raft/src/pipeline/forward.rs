@@ -6,7 +6,10 @@
 //!   gets `result_unknown`. Only a command that was not sent, or that a non-leader rejected, is retried with the next
 //!   leader.
 //! - F2. A request is forwarded at most one hop. A node that receives one and is not the leader says so.
-//! - F3. A result is returned only after this node has applied the entries that it is based on.
+//! - F3. A read barrier passes only after this node has applied the entries up to the leader's read index. A command's
+//!   result waits for the local apply too, but only until the command's timeout. It is then returned anyway, because
+//!   the command is committed. So a caller that needs to see its command in the local state must compare the applied
+//!   position with the result's, or pass a barrier.
 
 use std::{sync::Arc, time::Duration};
 
@@ -99,8 +102,9 @@ impl Forward {
         })
     }
 
-    /// The longest round trip to a majority at which a leader serves without gaps. openraft refuses writes once its last
-    /// acknowledged heartbeat is half of `election_max` old, and with one heartbeat in flight that age reaches two round trips.
+    /// The longest round trip to a majority at which a leader can accept writes without interruption. openraft refuses
+    /// writes once its last acknowledged heartbeat is half of `election_max` old. It keeps one heartbeat in flight, so
+    /// that age reaches two round trips.
     pub(crate) fn round_trip_max(&self) -> Duration {
         self.election_max / 4
     }
@@ -193,7 +197,7 @@ impl Forward {
                     Ok(told) => match LeaderResponse::<(u64, Answers)>::decode(&told) {
                         Ok(LeaderResponse::Done((index, answers))) if answers.len() == commands.len() => {
                             // The commands are committed, so return their results even if this node doesn't catch up in
-                            // time. F3 is strict only for reads.
+                            // time (F3).
                             let _ = self.applied_here(index, left(until)).await;
                             return Ok(answers);
                         }

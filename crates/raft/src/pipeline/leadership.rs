@@ -55,7 +55,8 @@ pub(crate) enum Lead {
 struct Term {
     leader: LeaderId,
     time: ClusterTime,
-    /// Why the last comparison was discarded (T5).
+    /// Set while the wall clocks show a stop of the cluster that is too long to believe. Cluster time doesn't follow
+    /// them until an operator confirms the time, or the clocks are corrected (T5).
     unconfirmed: Option<Unconfirmed>,
 }
 
@@ -191,7 +192,9 @@ impl Leadership {
         since.map(|since| self.clock.monotonic().saturating_sub(since))
     }
 
-    /// A member that leads, or believes that it does, has reported its time. Used for estimates and to bound a later jump.
+    /// Records the cluster time that a leader has reported, even if that leader may have been deposed. A follower
+    /// estimates the current time from it. If this node becomes the leader, the report helps to bound how far its time
+    /// may jump.
     pub(crate) fn hear(&self, time: Time) {
         *self.told.lock() = Some((time, self.clock.monotonic()));
     }
@@ -287,7 +290,8 @@ impl Leadership {
         now
     }
 
-    /// The time that waits for a confirmation, while this node leads. Only [`Self::stamp`] changes that.
+    /// On the leader: the long stop that waits for an operator's confirmation, if there is one (T5). It is updated only
+    /// when [`Self::stamp`] compares the clocks.
     pub(crate) fn unconfirmed(&self) -> Option<Unconfirmed> {
         let leader = self.role().leading?;
         self.term.lock().as_ref().filter(|term| term.leader == leader)?.unconfirmed
@@ -315,7 +319,8 @@ impl Leadership {
         }
     }
 
-    /// Adjusts cluster time to the quorum's wall clocks, and reports jumps and steps. A jump over a stop is only returned.
+    /// Adjusts cluster time to the quorum's wall clocks, and reports jumps and steps. A jump over a stop of the cluster
+    /// is returned instead of being made, because the caller must log the stop first (T5).
     fn compare(&self, term: &mut Term, at: Monotonic, wall: Time, quorum: Time) -> Option<Jump> {
         let has_quorum = quorum != Time::default();
         if !has_quorum && term.unconfirmed.is_some() {
@@ -332,8 +337,8 @@ impl Leadership {
         };
         let comparison = time.compare(at, wall, quorum, reference);
         let now = time.now(at);
-        // Without a quorum's clock readings, a new leader checks its own wall clock. Nothing else could show that it
-        // would date its grants far too early.
+        // Without a quorum's clock readings, a new leader looks for a long stop by its own wall clock. Otherwise it
+        // would continue from the last logged time, and give its grants times that are far in the past.
         match self.measured.stop_ms(before, if is_first && !has_quorum { wall } else { now }) {
             Err(unconfirmed) => {
                 if term.unconfirmed.replace(unconfirmed).is_none() {
@@ -424,7 +429,8 @@ impl Leadership {
     }
 }
 
-/// The error for every call while the time waits for a confirmation. It lasts, so nodes pass it on instead of retrying.
+/// The error for every call while a long stop waits for an operator's confirmation (T5). A quick retry wouldn't help,
+/// so a follower passes it on to its caller.
 pub(crate) fn time_unconfirmed(unconfirmed: Unconfirmed) -> Refusal {
     let time = unconfirmed.time_text();
     let detail = format!("{unconfirmed}. If they are right, run `semel cluster confirm-time {time}`");

@@ -75,12 +75,12 @@ impl MeasuredTime {
         long_stop::check(measured.max(now), shown)
     }
 
-    /// Saves it periodically and after each jump. Never returns.
+    /// Saves the measured time periodically and after each jump. Never returns.
     pub(crate) async fn keep_saved(self: Arc<Self>) {
         loop {
             let _ = timeout(SAVE_INTERVAL, self.jumped.notified()).await;
             let (Some(measured), this) = (self.now(), Arc::clone(&self)) else { continue };
-            // An older value only makes the next stop look longer.
+            // A failed write is harmless: the older value in the file only makes the next stop look longer.
             if let Err(error) = blocking(move || this.file.write(measured)).await {
                 tracing::debug!(%error, "could not save the measured time");
             }
@@ -100,7 +100,8 @@ impl File {
         Self { disk, path: dir.join(FILE), cluster_id }
     }
 
-    /// None if it is missing, damaged or another cluster's. A stop then counts from the last log entry.
+    /// The saved measured time. None if the file is missing, damaged or another cluster's. A stop then counts from the
+    /// last log entry.
     fn read(&self) -> Option<Time> {
         let mut bytes = [0; FILE_BYTES_MAX];
         let length = self.disk.open(&self.path, Mode::Read).ok()?.read_at(&mut bytes, 0).ok()?;
@@ -117,7 +118,8 @@ impl File {
         file.write_at(self.line(measured, 0).as_bytes(), 0)
     }
 
-    /// It has a fixed length, so that it can be overwritten in place. Only release 0.7.0 used the second number.
+    /// The file's only line. It has a fixed length, so that it can be overwritten in place. Only release 0.7.0 used the
+    /// second number.
     fn line(&self, time: Time, unused: u64) -> String {
         let line = format!("{} {:020} {unused:020}", self.cluster_id, time.0);
         format!("{line} {:08x}\n", crc32fast::hash(line.as_bytes()))

@@ -107,10 +107,12 @@ impl Proposer {
             let route = self.route_with_slot().await;
             if route == Route::Log {
                 self.gather(route).await;
-                // Backpressure belongs in front of the log, because applying must never wait.
+                // Wait for the store's memory here, before the entry is logged. Once it is committed, it must be
+                // applied without waiting.
                 wait_for_memory(&self.room).await;
             } else if self.queue.check(|fair| fair.is_idle(route) || !fair.is_worth_a_batch(route)) {
-                // Bounded, because the messages in flight may be with a leader that is gone.
+                // Let the batch grow only briefly. The messages in flight may have gone to a leader that has died, and
+                // would then hold this one up until they time out.
                 let _ = timeout(Duration::from_millis(limits::FORWARD_GATHERED_MS), self.gather(route)).await;
             }
             match route {
@@ -165,7 +167,8 @@ impl Proposer {
     async fn gather(&self, route: Route) {
         let mut roles = self.leadership.roles();
         loop {
-            // Tokio runs a woken task first, ahead of the callers that were about to queue their commands.
+            // Tokio runs a woken task first, so the proposer may be ahead of callers that are about to queue their
+            // commands. Yield, so that they join this batch.
             if self.queue.check(|fair| fair.queued().commands < limits::ENTRY_COMMANDS_FEW) {
                 yield_now().await;
             }
@@ -187,7 +190,8 @@ impl Proposer {
             for queued in std::mem::take(&mut batch.commands) {
                 match gate.admit(self.forward.identity.cluster_id, &queued.command) {
                     Ok(()) => batch.commands.push(queued),
-                    // The check of the backup waits for a confirmation of the time, so that is the better reason.
+                    // The gate stays closed until the backup has been checked. If the time is unconfirmed, that check
+                    // is waiting for it, so report the time as the cause.
                     Err(refusal) => {
                         refuse([queued.reply], &self.leadership.unconfirmed().map_or(refusal, time_unconfirmed))
                     }
@@ -247,7 +251,7 @@ impl Proposer {
                     reply(replies, response.data.0.into_iter().skip(own).map(Ok));
                     return reply(ticks, repeat(Ok(())));
                 }
-                // The only error that is raised before anything is appended.
+                // openraft raises only this error before it appends the entry, so only this one is `unavailable` (P1).
                 Err(ClientWriteError::ForwardToLeader(forward)) => unavailable(match forward.reason {
                     ForwardReason::LeaseExpired => "a majority has not responded to the leader in time; retry",
                     _ => NOT_LEADER,

@@ -25,7 +25,8 @@ use crate::{
     transport::peer::member::{MemberClient, Traffic},
 };
 
-/// Below this round-trip time, a stream for each heartbeat costs more than the wait that it saves.
+/// The round-trip time from which a barrier sends heartbeats of its own. Between closer nodes, opening a stream for
+/// each heartbeat costs more than the wait that it saves.
 pub(super) const DISTANT: Duration = Duration::from_millis(10);
 
 /// Returns the read index to wait for, once a majority has accepted this leader in a message sent after this call (C5).
@@ -57,7 +58,8 @@ pub(crate) async fn confirm_directly(forward: &Forward, at_most: Duration) -> Op
     }
     let (own, membership) = (forward.identity.node_id, membership.membership());
     let others = membership.voter_ids().filter(|node| *node != own && forward.peers.tracker.answers_polls(*node));
-    // The slower ones finish in their tasks: dropping them would reset their streams, which HTTP/2 servers limit.
+    // Each heartbeat runs in a task, so that the slower ones finish after a majority has answered. Dropping them would
+    // reset their streams, and HTTP/2 servers limit resets.
     let mut responses: FuturesUnordered<_> = others
         .filter_map(|node| {
             forward

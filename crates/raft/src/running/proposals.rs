@@ -218,7 +218,8 @@ impl Proposals {
     /// On the leader: audits an operator's statement of the current time, and lets cluster time follow the clocks to it.
     pub(crate) async fn confirm_time(&self, stated: Time, actor: &str) -> Result<(), Refusal> {
         let leadership = &self.forward.leadership;
-        // A tick compares the clocks.
+        // The leader compares the clocks only when it stamps an entry. Propose an empty one, so that `shown` below is
+        // current. That tick is refused while the time is unconfirmed, which is expected here.
         match self.queue.tick(self.timeout).await {
             Err(refusal) if !refusal.is(Obstacle::TimeUnconfirmed) => return Err(refusal),
             _ => {}

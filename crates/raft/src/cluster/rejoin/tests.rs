@@ -152,12 +152,14 @@ fn a_node_with_an_empty_log_asks_the_members_in_its_promise() {
     let mut elsewhere = promised(None);
     elsewhere.cluster_id = ClusterId([9; 16]);
     assert_eq!(judge(vec![(2, elsewhere)]), Verdict::Wait);
-    // Once any node reports a membership, that is used instead.
+    // Once a peer reports a membership, the quorum is counted among its voters, and not among the nodes that this
+    // node's bootstrap promise lists.
     assert_eq!(judge(vec![(2, said(2, known(4, 90)))]), Verdict::Regressed(2));
     assert_eq!(judge(vec![(2, said(2, None))]), Verdict::Passed);
 }
 
-/// This applies only if the log holds just what the restore wrote.
+/// After an interrupted restore, this node may be the only one with a log. Peers that have only promised to join then
+/// count toward its quorum, but only while its log holds nothing beyond what the restore wrote.
 #[test]
 fn reserved_nodes_count_after_an_interrupted_restore() {
     let with_log = |term, index| Rejoining {

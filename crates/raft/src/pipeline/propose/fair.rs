@@ -1,5 +1,8 @@
 //! Fair queuing: one queue per tenant, served by deficit round robin, and a window that limits what is in flight.
 //!
+//! The *window* is a fixed number of slots. A batch holds one or more of them from when it is sent until it is
+//! answered. A *turn* is what one tenant adds to a batch before the round robin moves on.
+//!
 //! # Invariants
 //!
 //! - Q1. Each tenant's queue is first in, first out. There is no order between queues.
@@ -101,10 +104,11 @@ struct TenantQueue<T> {
     queued: Size,
     in_flight: Size,
     messages: usize,
-    /// Bytes left in its turn.
+    /// The bytes that the tenant may still send in its turn of the round robin.
     credit: usize,
-    /// Its last turn left commands queued. They may be the rest of a call, and so have to wait for its earlier message
-    /// (P3).
+    /// Whether the tenant's last turn left commands queued. They may be the rest of a call, whose next message must
+    /// wait for the previous one (P3). Such a tenant isn't light, because that wait would delay the others in a shared
+    /// message.
     is_split: bool,
 }
 
@@ -114,8 +118,9 @@ impl<T> TenantQueue<T> {
         Self { items, queued, in_flight, messages: 0, credit, is_split: false }
     }
 
-    /// Nagle's algorithm (RFC 896): a batch has a high fixed cost, so a small one doesn't follow large ones. A tenant
-    /// with nothing in flight never waits.
+    /// Whether the tenant has queued at least as many commands as it has in flight. As in Nagle's algorithm (RFC 896),
+    /// a few commands wait for more, because each batch has a high fixed cost. A tenant with nothing in flight never
+    /// waits.
     fn is_worth_a_batch(&self) -> bool {
         self.queued.commands >= self.in_flight.commands
     }

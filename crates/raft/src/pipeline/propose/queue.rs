@@ -33,7 +33,8 @@ const STOPPING: &str = "the node is stopping";
 /// Where a result goes. Sending fails, harmlessly, if the caller has left.
 pub(super) type Reply<T> = oneshot::Sender<Result<T, Refusal>>;
 
-/// Shared by the commands of one call: a channel that closes when the last message with any of them has ended.
+/// Keeps a call's commands in order when a follower forwards them in several messages (P3). They all share this slot.
+/// It holds a channel that closes once the latest of those messages has ended, and the next message waits for that.
 type LastMessage = Arc<Mutex<Option<watch::Receiver<()>>>>;
 
 /// A command that waits to be proposed.
