@@ -264,7 +264,7 @@ pub const PROPOSE_QUEUE_BYTES_MAX: usize = 64 << 20;
 pub const PROPOSE_TICKS_MAX: usize = 16_384;
 /// A tenant's quantum in the fair proposal queue (deficit round robin), bytes. That is a few hundred claims.
 pub const PROPOSE_TURN_BYTES: usize = 64 << 10;
-/// Capacity to which a tenant's empty proposal queue is shrunk.
+/// Capacity to which a tenant's empty proposal queue is shrunk, in commands, so that a burst doesn't keep its memory.
 pub const PROPOSE_LINE_KEPT: usize = 8192;
 /// How long a command waits for a leader before it is refused, ms.
 pub const LEADER_WAIT_MS: u64 = 2000;
@@ -276,7 +276,7 @@ pub const RETRY_AFTER_UNAVAILABLE_MS: u64 = 1000;
 pub const TICK_MS: u64 = 1000;
 /// Size of the in-memory cache of the newest log entries, which spares applying and replication a disk read, bytes.
 pub const LOG_TAIL_BYTES_MAX: usize = 4 << 20;
-/// Size to which that cache may grow with entries that are durable but not yet applied, bytes.
+/// Size to which the cache of the newest log entries may grow with entries that are durable but not yet applied, bytes.
 pub const LOG_TAIL_UNAPPLIED_BYTES_MAX: usize = 32 << 20;
 /// Most entries that one read of the log returns.
 pub const LOG_READ_ENTRIES_MAX: u64 = 4096;
@@ -317,9 +317,11 @@ pub const PEER_APPENDS_BYTES_MAX: usize = 16 << 20;
 pub const PEER_CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// How long heartbeats reuse one stream, ms. A member checks the sender only when a stream is opened.
 pub const HEARTBEAT_STREAM_MS: u64 = 1000;
-/// How long a commit notification waits for the next entry to carry it, ms. That is long enough for a short handler.
+/// How long the leader delays telling a follower of a commit, so that the next entry can carry the news and save a
+/// message, ms. That is long enough for a short handler's completion to follow its claim.
 pub const COMMIT_HELD_MS: u64 = 20;
-/// After a member has sent the leader a request, its commit notifications are not delayed for this long, ms.
+/// After a follower has sent the leader a request, it is told of commits without delay for this long, because its
+/// callers wait for it to apply them, ms.
 pub const COMMITS_AWAITED_MS: u64 = 1000;
 /// Largest HTTP/2 frame between nodes, bytes. Each frame costs a system call, so an entry should fit in one.
 pub const PEER_FRAME_BYTES_MAX: u32 = 256 << 10;
@@ -340,7 +342,7 @@ pub const HELLO_FRESH_MS: u64 = 3000;
 /// How long a key rotation waits for members to report that they have the new key, ms. A node that has just started
 /// hears from the others within one or two status polls.
 pub const KEYS_TOLD_PATIENCE_MS: u64 = 4 * HELLO_MS;
-/// How often a key rotation checks for those reports, ms.
+/// How often a key rotation checks whether the members have reported the new key, ms.
 pub const KEYS_TOLD_POLL_MS: u64 = 50;
 /// How often members' acknowledgements are recorded in the log as peer marks, ms. A mark lags by at most a second.
 pub const PEER_MARKS_MS: u64 = 500;
@@ -348,11 +350,14 @@ pub const PEER_MARKS_MS: u64 = 500;
 pub const FORWARD_PAUSE_MS: u64 = 20;
 /// Slots in the window of messages that were forwarded to the leader and are not yet answered.
 pub const FORWARDS_IN_FLIGHT_MAX: usize = 256;
-/// A forwarded message takes one window slot for this many bytes, counting up to the size of an entry.
+/// A message that is forwarded to the leader takes one slot of `FORWARDS_IN_FLIGHT_MAX` for each this many bytes. Bytes
+/// beyond `ENTRY_BYTES_MAX` don't count.
 pub const FORWARD_PLACE_BYTES: usize = 16 << 10;
-/// Longest wait to batch commands while forwarded messages are in flight, ms. Those may be with a leader that is gone.
+/// Longest time for which a follower collects commands while its earlier messages are unanswered, ms. It is short
+/// because those may have gone to a leader that has died.
 pub const FORWARD_GATHERED_MS: u64 = 5;
-/// Most forwarded messages in flight for a tenant that is alone. If the leader fails, their results are unknown.
+/// Most unanswered messages that a follower forwards for one tenant. If the leader fails, the results of all their
+/// commands are unknown.
 pub const FORWARDS_OF_TENANT_MAX: usize = 16;
 /// Largest bootstrap promise file, bytes. It fits the most members with the longest addresses.
 pub const PROMISE_BYTES_MAX: usize = 64 << 10;
@@ -376,7 +381,7 @@ pub const VOUCH_SAY_MS: u64 = 10_000;
 pub const SET_ASIDE_DIRS_KEPT: usize = 2;
 /// How often a node with a new disk asks the cluster to accept that disk and restore its data, ms.
 pub const HEAL_AGAIN_MS: u64 = 1000;
-/// Timeout of one such request, ms. It may include sending a snapshot.
+/// Timeout of a node's request that the cluster accept its new disk, ms. It may include sending a snapshot.
 pub const HEAL_MS: u64 = 600_000;
 /// How long bootstrap may take after every node has promised itself to the cluster, ms.
 pub const FORM_MS: u64 = 20_000;

@@ -1,4 +1,7 @@
-//! What a node does that lacks a key its cluster is sealed with.
+//! Handles a node that lacks one of its cluster's keys for encryption at rest.
+//!
+//! Such a node still replicates and applies the log, which needs no key. But it can't serve requests, so it hands over
+//! the leadership whenever it is elected.
 
 use std::time::Duration;
 

@@ -1,6 +1,8 @@
-//! What whoever leads does about keys, step by step, from wherever an earlier leader has left off: it destroys those of tenants
-//! that are closed, wraps root keys anew, gives keys to tenants that were opened before the cluster was sealed, and seals
-//! anew what is sealed by older data keys, until one of these is used by nothing and goes.
+//! Background maintenance of encryption keys, which runs on the leader.
+//!
+//! It destroys the keys of closed tenants, rewraps root keys after a rotation, and creates keys for tenants that
+//! existed before encryption was enabled. It also re-encrypts data that is under an older data key, and removes that
+//! key once nothing uses it. The remaining work is derived from the replicated state, so a new leader takes it over.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

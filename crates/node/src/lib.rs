@@ -1,8 +1,11 @@
-//! The composition root: what a node consists of, in which order it starts, and in which it stops.
+//! The composition root: builds a node from its components, and starts and stops them in order.
 //!
-//! Start: the directory's lock → the addresses → the log, the store and consensus → (`dev`) the cluster → the listeners.
-//! Stop: not ready → another node leads → no new connections → what is in flight is answered → consensus stops, the store
-//! is flushed, the log closed → the lock is given back.
+//! A node starts by locking its data directory and binding its addresses. It then opens the log and the store, and
+//! starts Raft. Under `semel dev` it also forms the cluster. Only then does it serve requests.
+//!
+//! To stop, it reports that it isn't ready, and hands over the leadership if it has it. It then stops accepting
+//! connections, and answers the requests in flight. Finally it stops Raft, flushes the store, closes the log and
+//! releases the lock.
 #![warn(unreachable_pub)]
 
 mod backlog;

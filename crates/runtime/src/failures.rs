@@ -13,7 +13,8 @@ use std::{
 /// How many of the latest requests are kept for `semel doctor` to evaluate.
 const RECENT_REQUESTS_MAX: usize = 100;
 const RECENT_AGE_MAX: Duration = Duration::from_secs(300);
-/// The minimum length of an episode. An earlier success may belong to a request that was already in flight.
+/// The shortest episode, which is a period in which requests fail for one cause. A success doesn't end an episode any
+/// sooner, because that request may have been in flight before the failures began.
 const EPISODE_MIN: Duration = Duration::from_secs(1);
 /// An intermittent cause has ended only after this long without it.
 const QUIET: Duration = Duration::from_secs(60);

@@ -1,9 +1,12 @@
-//! The HTTP API: JSON over the same calls as the gRPC API, on one port with it; and the operators' port.
+//! The HTTP servers: the JSON API, which shares the client port and its calls with gRPC, and the admin port.
 //!
-//! [`client`] is the clients' port, [`admin`] and [`operations`] the operators', [`serve`] accepts connections for either,
-//! `announced` knows what is to come.
-//! A body is read within bounds (`body`), its JSON becomes a message (`read`), the message is judged and asked as at the gRPC API, the
-//! answer becomes JSON (`write`), a refusal a problem (`problem`).
+//! [`serve`] accepts connections for both ports. [`client`] handles the client port. On the admin port, [`admin`]
+//! serves health, status and metrics, and [`operations`] serves the operators' commands. `announced` reads the lengths
+//! that a gRPC stream's messages declare, because the decoder allocates that much memory at once.
+//!
+//! A JSON request passes these stages: `body` reads it within the size limits, `read` parses it into a protobuf
+//! message, and the service checks and runs that as it does for gRPC. `write` then serializes the response, or
+//! `problem` the error.
 
 pub mod admin;
 mod announced;

@@ -6,9 +6,9 @@ use std::ops::RangeInclusive;
 pub const AUTHENTICATION_FAILURES_DEFAULT: u32 = 10;
 /// Allowed range of the limit on failed authentications, per second.
 pub const AUTHENTICATION_FAILURES: RangeInclusive<u64> = 1..=1_000_000;
-/// The burst size of that limit, in seconds' worth of failures.
+/// The burst size of the limit on failed authentications, in seconds' worth of failures.
 pub const AUTHENTICATION_FAILURES_BURST_S: std::num::NonZeroU32 = std::num::NonZeroU32::new(10).unwrap();
-/// Most addresses that are tracked. The most recent are kept.
+/// Most addresses whose failed authentications are tracked. The most recent are kept.
 pub const ADDRESSES_KEPT_MAX: usize = 65_536;
 
 /// Longest credential, bytes: a JSON Web Token with its signature.
@@ -41,9 +41,9 @@ pub const REFUSED_TOLD_S: u64 = 60;
 pub const REFUSED_LAST_MS: u64 = 500;
 /// The time window in which an unauthenticated connection's HTTP/2 frames are counted, ms.
 pub const FRAMES_COUNTED_MS: u64 = 10_000;
-/// Most stream resets from an unauthenticated connection in that window.
+/// Most stream resets from an unauthenticated connection within `FRAMES_COUNTED_MS`.
 pub const RESETS_MAX: u32 = 200;
-/// Most SETTINGS and PING frames from an unauthenticated connection in that window.
+/// Most SETTINGS and PING frames from an unauthenticated connection within `FRAMES_COUNTED_MS`.
 pub const SETTINGS_AND_PINGS_MAX: u32 = 100;
 /// Most fields of one gRPC message, counting each item of a list. It equals a session's limit on unanswered commands.
 pub const MESSAGE_FIELDS_MAX: usize = super::SESSION_UNANSWERED_MAX;

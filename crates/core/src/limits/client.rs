@@ -24,7 +24,8 @@ pub const CLIENT_CONNECT_MS: u64 = 3_000;
 pub const CLIENT_DEADLINE_MS: u64 = 15_000;
 /// How long one attempt of a call may take before it is repeated, ms.
 pub const CLIENT_ATTEMPT_MS: u64 = 5_000;
-/// How long an owner's report (complete, release, suspend) is awaited before it is queued, ms.
+/// How long an owner waits for the store to accept its report (complete, release, suspend), before the report is queued
+/// to be sent later, ms.
 pub const CLIENT_REPORT_MS: u64 = 60_000;
 /// Interval of keep-alive pings on an idle connection, ms.
 pub const CLIENT_KEEP_ALIVE_MS: u64 = 10_000;
@@ -67,5 +68,5 @@ const _: () = assert!(SESSION_FRAME_BYTES_MAX + REQUEST_BYTES_MAX <= CLIENT_ANSW
 const _: () = assert!(CLIENT_FRAME_BYTES_MAX < REQUEST_BYTES_MAX && CLIENT_RETRIES_RESERVED < CLIENT_RETRIES_MAX);
 const _: () = assert!(CLIENT_ATTEMPT_MS < CLIENT_STALL_MS && CLIENT_ATTEMPT_MS < CLIENT_DEADLINE_MS);
 const _: () = assert!(CLIENT_LEASE_PERCENT <= 95 && CLIENT_RENEWALS_PER_LEASE >= 2);
-/// An attempt is not started with less time left than this, ms.
+/// No further attempt of a call is started if less than this is left until its deadline, ms.
 pub const CLIENT_ATTEMPT_MS_MIN: u64 = 20;

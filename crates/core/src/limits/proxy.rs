@@ -28,7 +28,8 @@ pub const PROXY_IDLE_MS: u64 = 1_000;
 pub const PROXY_IDLE_MAX: usize = 128;
 /// Most concurrent requests on one HTTP/2 connection to the upstream, if it allows that many.
 pub const PROXY_STREAMS_MAX: usize = 128;
-/// Flow-control window of such a connection, bytes. It covers all streams, so that one slow reader stalls no other.
+/// Flow-control window of an HTTP/2 connection to the upstream, bytes. It covers all streams, so that one slow reader
+/// stalls no other.
 pub const PROXY_HTTP2_CONNECTION_WINDOW_BYTES: u32 = 128 * HTTP2_STREAM_WINDOW_BYTES;
 /// How often the proxy polls for the upstream's first HTTP/2 SETTINGS frame, ms.
 pub const PROXY_SETTINGS_LOOK_MS: u64 = 1;
@@ -38,7 +39,7 @@ pub const PROXY_ANSWER_HEAD_BYTES_MAX: u32 = 64 << 10;
 pub const PROXY_STORE_MS: u64 = 5_000;
 /// How long one attempt of a call to the store may take, ms.
 pub const PROXY_STORE_ATTEMPT_MS: u64 = 2_000;
-/// Longest wait for an outcome to be recorded before it is queued, ms.
+/// How long the proxy waits for the store to record an outcome, before it queues that report to be sent later, ms.
 pub const PROXY_REPORT_MS: u64 = 600_000;
 /// How long a response that isn't recorded as an outcome is held back until the store has the attempt's report, ms.
 pub const PROXY_SETTLE_MS: u64 = 5_000;

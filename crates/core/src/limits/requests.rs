@@ -35,7 +35,8 @@ pub const CONNECTIONS_KEPT_BYTES_MAX: usize = 512 << 20;
 pub const REQUEST_KEPT_BYTES: usize = 4 << 10;
 /// Response chunks of at least this size are charged to the memory budget individually, bytes.
 pub const PIECE_KEPT_BYTES: usize = 1 << 10;
-/// A response whose outcomes are up to this size is serialized to JSON at once, bytes. Larger ones take turns.
+/// A response whose outcomes are up to this size is serialized to JSON at once, bytes. Larger ones are serialized one
+/// at a time, because each blocks a thread.
 pub const WRITTEN_FREELY_BYTES_MAX: usize = 64 << 10;
 /// Records that a list call examines in one step. A step blocks the state machine and all other list calls.
 pub const PAGE_STEP_RECORDS: usize = 64;
@@ -48,7 +49,7 @@ pub const BATCH_STEP_ITEMS: usize = 16;
 pub const BATCH_UNDECIDED_MS: u64 = 1000;
 /// While it is parsed, a batch of the shortest items takes about this multiple of its text's size in memory.
 pub const BATCH_READ_TIMES: usize = 40;
-/// Long work that waits for its turn checks again after this time, even without a notification, ms.
+/// How often heavy work that waits for its turn on a thread checks again, in case its wake-up was lost, ms.
 pub const TURN_LOOK_MS: u64 = 50;
 /// From this many concurrent requests on an HTTP/2 connection, their responses are coalesced before they are sent.
 pub const ANSWERS_GATHERED_FROM: usize = 8;
@@ -67,29 +68,33 @@ pub const JSON_BYTES_USUAL: usize = 512;
 pub const ADMITTED_MAX: usize = 1024;
 /// Longest wait in the admission queue, ms. It is long enough to outlast a burst or a change of leader.
 pub const LINE_WAIT_MS_MAX: u64 = 3000;
-/// A queue that hasn't been empty for this long indicates overload and not a burst, ms.
+/// If the admission queue hasn't been empty for this long, the node is overloaded and not just in a burst, ms.
 pub const LINE_STANDING_MS: u64 = 2000;
 /// Longest wait in the admission queue under overload, ms.
 pub const LINE_STANDING_WAIT_MS_MAX: u64 = 250;
 /// Range of the retry delay for a shed claim, ms. It is wide enough to spread out one retry for every connection.
 pub const SHED_RETRY_AFTER_MS: RangeInclusive<u64> = 1000..=30_000;
-/// Each shed claim's retry is scheduled this long after the previous one's, within that range, ms.
+/// Each shed claim is told to retry this much later than the previous one, so that they don't all return together, ms.
+/// The delay stays within `SHED_RETRY_AFTER_MS`.
 pub const SHED_APART_MS: u64 = 3;
 /// If a tenant has more claims than this on a node when one is shed, it gets an adaptive concurrency limit.
 pub const CROWD_CLAIMS: usize = 2 * ADMITTED_MAX;
 /// The lowest value of the adaptive concurrency limit.
 pub const CROWD_PLACES_MIN: usize = 64;
-/// The adaptive limit shrinks while the workers' utilization is at least this, and grows otherwise.
+/// The adaptive concurrency limit shrinks while the runtime's worker threads are busy for at least this share of the
+/// time, and grows otherwise.
 pub const CROWD_BUSY_SHARE: f64 = 0.9;
 /// How often the adaptive limit is adjusted, ms.
 pub const CROWD_LOOK_MS: u64 = 100;
-/// How long the adaptive limit stays in force before the queue is tried again, ms.
+/// Longest time for which a tenant keeps its adaptive concurrency limit, ms. Its claims then wait in the admission
+/// queue again, in case the overload has passed.
 pub const CROWD_THINNED_MS_MAX: u64 = 60_000;
-/// Spacing of the rejections under the adaptive limit, µs. None is delayed by more than `LINE_WAIT_MS_MAX`.
+/// Interval between the rejections of claims over the adaptive concurrency limit, µs. Delaying them slows down clients
+/// that ignore `Retry-After` and retry at once. None is delayed by more than `LINE_WAIT_MS_MAX`.
 pub const CROWD_REFUSED_APART_US: u64 = 500;
-/// The burst of connections beyond `connections_max` that are closed without delay.
+/// How many connections beyond `connections_max` are closed without delay, in one burst.
 pub const TURNED_AWAY_AT_ONCE: u32 = 1024;
-/// After that burst, excess connections are closed at this interval, ms.
+/// Interval at which connections beyond `connections_max` are closed once `TURNED_AWAY_AT_ONCE` is used up, ms.
 pub const TURNED_AWAY_APART_MS: u64 = 5;
 
 // The tenant throttle, which slows down a tenant that floods a node while another tenant is active.
@@ -98,7 +103,7 @@ pub const TURNED_AWAY_APART_MS: u64 = 5;
 pub const FLOOD_PER_S_PER_PROCESSOR: u32 = 1000;
 /// This many bytes of an outcome or checkpoint count as one more call. It is about what a claim writes to disk.
 pub const FLOOD_CALL_BYTES: usize = 512;
-/// The throttle's burst allowance, as this much time at its rate, ms.
+/// A throttled tenant may send a burst of as many calls as its rate allows in this time, ms.
 pub const FLOOD_BURST_MS: u64 = 250;
 /// How long the throttle stays active after a quiet tenant's last call, ms.
 pub const FLOOD_SLOWED_MS: u64 = 250;

@@ -24,9 +24,9 @@ pub const GIVE_WAY_BYTES: usize = 8 << 10;
 pub const GIVE_WAY_AFTER: std::time::Duration = std::time::Duration::from_micros(100);
 /// Background work that is ahead of schedule sleeps after running for this long.
 pub const LEISURE_STRETCH: std::time::Duration = std::time::Duration::from_millis(1);
-/// While writes are arriving, it sleeps this many times as long as it has run.
+/// While writes are arriving, background work sleeps this many times as long as it has run.
 pub const LEISURE_RESTS: u32 = 3;
-/// The longest such sleep. Without this limit, one disk stall would be followed by an even longer sleep.
+/// The longest sleep of background work. Without this limit, one disk stall would be followed by an even longer sleep.
 pub const LEISURE_REST_MAX: std::time::Duration = std::time::Duration::from_millis(20);
 /// Background work is slowed only if the disk's free space is this multiple of its output plus the writes meanwhile.
 pub const LEISURE_ROOM: u64 = 2;
@@ -98,7 +98,7 @@ const _: () = assert!(WAL_PAYLOAD_BYTES_MAX < u32::MAX as usize / 2);
 /// Most rows in one page of a scan, for an engine without native snapshots. A page is read under a lock.
 pub const STORE_SCAN_PAGE_ROWS: usize = 256;
 
-/// Size at which such a page ends early, bytes.
+/// Size at which a page of a scan ends before it has `STORE_SCAN_PAGE_ROWS` rows, bytes.
 pub const STORE_SCAN_PAGE_BYTES: usize = 1 << 20;
 /// fjall: size of the block cache, bytes. Bloom filters take about 2 more bytes for each record.
 pub const FJALL_CACHE_BYTES: u64 = 32 << 20;
@@ -152,7 +152,7 @@ pub const HEAD_CACHE_SLOTS: usize = 4096;
 pub const HEAD_CACHE_HEAD_BYTES_MAX: u64 = 2 << 10;
 /// A request with more steps than this is cached whatever its size, because each step reads it.
 pub const OVERLAY_WIDE_STEPS: usize = 8;
-/// Most such requests that are cached.
+/// Most cached requests with more than `OVERLAY_WIDE_STEPS` steps.
 pub const OVERLAY_WIDE_MAX: usize = 16;
 
 // ---- Snapshot files ----
@@ -171,7 +171,7 @@ pub const SNAPSHOT_LOG_ID_BYTES_MAX: usize = 256;
 pub const SNAPSHOT_MEMBERSHIP_BYTES_MAX: usize = 64 << 10;
 /// A file is sent to a peer in pieces of at most this many bytes.
 pub const SNAPSHOT_PIECE_BYTES: usize = 1 << 20;
-/// How many good files are kept. The log is not purged until there are this many.
+/// How many verified snapshot files are kept. The log is not purged until there are this many.
 pub const SNAPSHOTS_KEPT: usize = 2;
 
 const _: () = assert!(SNAPSHOT_ROW_BYTES_MAX > 2 * OUTCOME_BYTES_MAX as usize + CHECKPOINT_BYTES_MAX as usize);

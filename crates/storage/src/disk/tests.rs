@@ -143,7 +143,8 @@ fn a_later_sync_does_not_persist_the_writes_of_a_failed_one() {
     assert_eq!(disk.contents("/d/f").unwrap(), b"bcaa");
     assert_eq!(disk.crashed(Crash::LoseUnsynced).contents("/d/f").unwrap(), b"acaa");
     assert_eq!(disk.crashed(Crash::KeepUnsynced).contents("/d/f").unwrap(), b"bcaa");
-    // Bytes that are overwritten and synced are durable, whatever happens to the doomed bytes around them.
+    // The sync of `1234` fails, so a crash may lose those bytes. `xy` then overwrites two of them and is synced, so it
+    // must survive whether or not the other two do.
     file.write_at(b"1234", 0).unwrap();
     disk.fail(Call::Sync, 0, Failure::Eio);
     file.sync_data().unwrap_err();

@@ -193,7 +193,7 @@ pub struct Measured {
     pub flushes: Counter,
     /// The duration of a flush, in seconds.
     pub seconds: Histogram,
-    /// Rows in them.
+    /// The total number of rows in the batches that were given to the engine.
     pub rows: Counter,
 }
 

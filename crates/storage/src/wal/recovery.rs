@@ -21,7 +21,8 @@
 //!
 //! The last batch has no later batch to prove its sync, so an idle writer appends a seal frame for that purpose. If the
 //! node crashes before that, damage to the last batch looks like a torn write. That is why a torn tail is never removed
-//! silently: it is copied to a file, recorded in the [`cut`] file, zeroed and reported (W5).
+//! silently: it is copied to a file, recorded in the [`cut`] file, zeroed and reported (W5). One kind of tail is not
+//! recorded in that file: a lone seal frame with one flipped bit, whose removal loses no data.
 
 use std::{
     path::{Path, PathBuf},

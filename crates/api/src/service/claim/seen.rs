@@ -1,5 +1,8 @@
-//! What this node has turned away lately: claims of records that nobody knows the fate of, and claims that conflict. Such
-//! answers change nothing, so no log tells of them: this is the node's own memory, and bounded.
+//! Recent claims that this node has rejected, kept for diagnostics: those that met an indeterminate record, and those
+//! with a conflicting fingerprint. It also counts claims with guessable keys.
+//!
+//! A rejected claim changes no record, so the log has no trace of it. This data is therefore local to the node,
+//! bounded, and lost at a restart.
 
 use std::{
     collections::{HashMap, VecDeque},

@@ -176,10 +176,12 @@ fn config(dir: &Path, cache: &Arc<Cache>) -> Config {
         .use_cache(Arc::clone(cache))
         .use_descriptor_table(Some(Arc::new(DescriptorTable::new(OPEN_FILES_MAX))))
         .data_block_size_policy(BlockSizePolicy::all(BLOCK_BYTES))
-        // Whole indexes of large tables would evict each other from the cache.
+        // Split each table's index into blocks, because whole indexes of large tables would evict each other from the
+        // cache.
         .index_block_partitioning_policy(PinningPolicy::all(true))
         .filter_policy(FilterPolicy::all(FilterPolicyEntry::None))
-        // Only an adopted tree has filter blocks.
+        // New runs keep their filter in a separate file. Only a tree that was adopted from release 0.1.0 has filter
+        // blocks, and this keeps those in memory.
         .filter_block_pinning_policy(PinningPolicy::all(true))
 }
 

@@ -41,7 +41,8 @@ impl SnapshotScrub {
         Self { store, left, open: None }
     }
 
-    /// Reads the next part of the first file, and returns its size. Returns `None` at the end of the file.
+    /// Verifies about `SCRUB_STEP_BYTES` more of the snapshot at `path`, which is the first file in `left`. Returns how
+    /// many bytes it has read, or `None` once it reaches the end of the file.
     fn read_on(&mut self, path: &Path) -> Result<Option<u64>, SnapshotError> {
         let before = self.open.as_ref().map_or(0, SnapshotRows::offset);
         let rows = match &mut self.open {
