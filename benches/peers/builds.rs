@@ -62,7 +62,10 @@ fn built(commit: &str) -> PathBuf {
     // All commits share the compiled dependencies. Without -m, Cargo would take an older commit's files as unchanged.
     run(Command::new("tar").args(["-xmf", "source.tar"]).current_dir(&source));
     let mut cargo = Command::new(env::var_os("CARGO").unwrap_or("cargo".into()));
-    cargo.args(["build", "--locked", "--bin=semel", "--target-dir"]).arg(&target).current_dir(&source);
+    cargo
+        .args(["build", "--locked", "--package=semel", "--bin=semel", "--target-dir"])
+        .arg(&target)
+        .current_dir(&source);
     if profile != "debug" {
         // Release 0.1.0 has no `dist` profile. Its `release` has the same settings.
         cargo.arg("--config=profile.dist.inherits='release'").arg("--profile").arg(profile);

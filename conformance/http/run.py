@@ -76,7 +76,7 @@ def main() -> int:
     parser.add_argument("--logs", type=Path, metavar="DIR", help="keep the logs and the store in this directory")
     arguments = parser.parse_args()
     if not SEMEL.is_file():
-        parser.error(f"{SEMEL} does not exist: run `cargo build --bins --examples` or set SEMEL_BIN")
+        parser.error(f"{SEMEL} does not exist: run `cargo build --workspace` or set SEMEL_BIN")
     if arguments.last_release:
         arguments.only = arguments.only or PAIRED_PARTS
         if arguments.planted or arguments.case or not set(arguments.only) <= set(PAIRED_PARTS):

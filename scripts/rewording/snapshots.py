@@ -16,7 +16,9 @@ def _run(command: str) -> None:
 
 
 def generate_rules(changed: Collection[str]) -> None:
-    """Comes first, because it copies messages into each SDK."""
+    """Comes first, because it copies messages into each SDK, and the schema's comments into the crates."""
+    if any(path.startswith("proto/") for path in changed):
+        _run("cargo run -p semel-protogen")
     if "conformance/http/rules.json" in changed:
         _run("python3 conformance/http/generate.py")
 

@@ -255,6 +255,7 @@ fn same_twice(children: &Children, from: u64, sample: u64) -> bool {
     let drawn = || (0..sample).map(|at| Options::draw(from.saturating_add(at * TWICE_ONE_IN)));
     let mut first: BTreeMap<u64, Report> = BTreeMap::new();
     let mut same = true;
+    println!("checking that a seed gives the same run twice");
     each(children, drawn().chain(drawn()), |options, report| {
         if let Some(before) = first.get(&options.seed) {
             let is_same = (before.hash, before.steps) == (report.hash, report.steps);
@@ -309,8 +310,9 @@ pub fn show_failure(options: &Options, report: &Report) {
     }
     let drawn = *options == Options::draw(options.seed);
     let again = if drawn { format!("--seed {}", options.seed) } else { format!("--options '{options}'") };
-    println!("  again:    cargo run --release --manifest-path simulation/Cargo.toml -- {again} --trace");
-    println!("  smaller:  cargo run --release --manifest-path simulation/Cargo.toml -- {again} --shrink\n");
+    let build = if cfg!(debug_assertions) { "--bin semel-simulation" } else { "--release -p semel-simulation" };
+    println!("  again:    cargo run {build} -- {again} --trace");
+    println!("  smaller:  cargo run {build} -- {again} --shrink\n");
 }
 
 #[cfg(test)]

@@ -75,8 +75,8 @@ class Checkout:
         if sdk == "python":
             command, env["PYTHONPATH"] = [sys.executable, SOURCES / "checkout.py"], str(clients / "python/src")
         elif sdk == "rust":
-            command = [example := SEMEL.parent / "examples/compat_checkout"]
-            need(example.exists(), f"{example}: run cargo build --examples")
+            command = [example := SEMEL.parent / "compat_checkout"]
+            need(example.exists(), f"{example}: run cargo build --workspace")
         else:
             command = [*BUILDERS[sdk](clients / sdk, "checkout", SOURCES)]
         port = box.port()

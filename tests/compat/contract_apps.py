@@ -58,7 +58,7 @@ REDIRECT = json.dumps({"id": "1", "status": 307, "headers": [["location", "/orde
 
 class ContractApp:
     def __init__(self, box, sdk, clients, endpoint, binary):
-        directory, manifest = box.dir, {"build": [], "run": [binary.parent / "examples/conformance_http"]}
+        directory, manifest = box.dir, {"build": [], "run": [binary.parent / "conformance_http"]}
         if sdk != "rust":
             directory = clients / sdk
             manifest = json.loads((directory / "conformance-http.json").read_text())

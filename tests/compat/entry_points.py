@@ -134,7 +134,7 @@ class RustClient:
     def __init__(self, box, endpoint):
         env = {"SEMEL_ENDPOINT": endpoint, "CONFORMANCE_DEADLINE_MS": "60000"}
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": None}
-        self.driver = box.spawn("driver", SEMEL.parent / "examples/conformance_driver", env=env, **pipes)
+        self.driver = box.spawn("driver", SEMEL.parent / "conformance_driver", env=env, **pipes)
         self.driver.stdout.readline()
         self.handled = 0
 
@@ -159,8 +159,8 @@ class RustReceipts:
 
     def __init__(self, box, endpoint, env):
         self.box, self.relay, self.handled = box, Relay(box, int(endpoint.rpartition(":")[2])), 0
-        self.example, self.env = SEMEL.parent / "examples/compat_receipts", env | {"SEMEL_ENDPOINT": self.relay.url}
-        need(self.example.exists(), f"{self.example}: run cargo build --examples")
+        self.example, self.env = SEMEL.parent / "compat_receipts", env | {"SEMEL_ENDPOINT": self.relay.url}
+        need(self.example.exists(), f"{self.example}: run cargo build --workspace")
 
     def send(self, _, case):
         arguments = [case["operation"], case["key"], case["principal"] or "", json.dumps(case["request"])]
@@ -201,8 +201,8 @@ def start(box, name, clients, endpoint, databases=(), binary=SEMEL, sources=SOUR
     if name == "tower":
         command, env["LISTEN"] = [binary.parent / "examples/orders"], f"127.0.0.1:{port}"
     elif name == "rust-shop":
-        command = [binary.parent / "examples/compat_shop", port]
-        need(command[0].exists(), f"{command[0]}: run cargo build --examples")
+        command = [binary.parent / "compat_shop", port]
+        need(command[0].exists(), f"{command[0]}: run cargo build --workspace")
     elif builder := BUILDERS.get(sdk):
         command = [*builder(clients / sdk, kind or "shop", sources), port]
     else:

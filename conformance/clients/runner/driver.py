@@ -29,9 +29,9 @@ class Program:
 
 
 def discover(
-    root: Path, binary: Path, file: str = "conformance.json", example: str = "conformance_driver"
+    root: Path, binary: Path, file: str = "conformance.json", rust: str = "conformance_driver"
 ) -> dict[str, Program]:
-    programs = {"rust": Program("rust", [str(binary.parent / "examples" / example)], root)}
+    programs = {"rust": Program("rust", [str(binary.parent / rust)], root)}
     for manifest in sorted(root.glob(f"clients/*/{file}")):
         for name, command in json.loads(manifest.read_bytes()).items():
             programs[name] = Program(manifest.parent.name, command, manifest.parent)

@@ -199,7 +199,7 @@ class Application:
 
 
 def discover() -> list[Application]:
-    found = [Application("rust", ROOT, [str(SEMEL.parent / "examples/conformance_http")], {"axum": {}})]
+    found = [Application("rust", ROOT, [str(SEMEL.parent / "conformance_http")], {"axum": {}})]
     for manifest in sorted(ROOT.glob("clients/*/conformance-http.json")):
         found.append(Application(manifest.parent.name, manifest.parent, **json.loads(manifest.read_bytes())))
     return found

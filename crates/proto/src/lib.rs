@@ -19,11 +19,11 @@ use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
 /// Package `semel.v1`. Messages gain fields, so build them with `..Default::default()`.
 #[allow(missing_docs, clippy::all, clippy::unwrap_used, rustdoc::all)]
 pub mod v1 {
-    tonic::include_proto!("semel.v1");
+    include!("../generated/semel.v1.rs");
 }
 
 /// The schema as an encoded `FileDescriptorSet`, with its imports and comments.
-pub const DESCRIPTOR: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/semel.bin"));
+pub const DESCRIPTOR: &[u8] = include_bytes!("../generated/semel.bin");
 
 /// The room that a call begins with. Tonic's own is 8 KiB each way, also for each of thousands that wait.
 pub fn buffers() -> BufferSettings {

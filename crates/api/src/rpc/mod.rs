@@ -21,7 +21,7 @@ mod tokens;
 /// The server's side of the services in package `semel.v1`.
 #[allow(missing_docs, clippy::all, clippy::unwrap_used, rustdoc::all)]
 pub mod server {
-    include!(concat!(env!("OUT_DIR"), "/semel.v1.rs"));
+    include!("../../generated/semel.v1.rs");
 }
 
 use std::{

@@ -22,7 +22,7 @@ use crate::base::codec::{
 /// The generated code of the service.
 #[allow(missing_docs, dead_code, unreachable_pub, clippy::all, clippy::unwrap_used, rustdoc::all)]
 pub(crate) mod generated {
-    include!(concat!(env!("OUT_DIR"), "/semel.v1.rs"));
+    include!("../../../generated/semel.v1.rs");
 }
 
 pub(crate) use generated::Frame;

@@ -1,6 +1,4 @@
-//! Generates the messages and the gRPC client. Needs no `protoc`.
-
-use std::{env, error::Error, fs, path::PathBuf};
+//! The serde attributes that give the messages their form in the HTTP API.
 
 use protox::prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor};
 use tonic_prost_build::Config;
@@ -8,40 +6,8 @@ use tonic_prost_build::Config;
 /// The fields of `ClaimAnswer` up to this number depend on the kind of answer, and `json::claim` writes them.
 const CLAIM_KIND_FIELDS: u32 = 22;
 
-fn main() -> Result<(), Box<dyn Error>> {
-    println!("cargo:rerun-if-changed=proto");
-    let descriptors = protox::compile(["semel/v1/records.proto"], ["proto"])?;
-    let out = PathBuf::from(env::var("OUT_DIR")?);
-    fs::write(out.join("semel.bin"), prost::Message::encode_to_vec(&descriptors))?;
-
-    let mut config = Config::new();
-    if env::var_os("CARGO_FEATURE_JSON").is_some() {
-        derive_json(&DescriptorPool::from_file_descriptor_set(descriptors.clone())?, &mut config);
-    }
-    // The server checks a message against the schema before it decodes it.
-    config.enable_type_names();
-    tonic_prost_build::configure()
-        .build_server(false)
-        .codec_path("crate::AnswerCodec")
-        .bytes(".")
-        // These are often absent, and would make every message of their kind much larger.
-        .boxed(".semel.v1.CompleteRequest.claim")
-        .boxed(".semel.v1.ClaimRequest.step_of")
-        .boxed(".semel.v1.ClaimRequest.item_of")
-        .boxed(".semel.v1.ClaimAnswer.step")
-        .boxed(".semel.v1.ClaimRequest.after")
-        .boxed(".semel.v1.CompleteRequest.after")
-        .boxed(".semel.v1.SuspendRequest.after")
-        .boxed(".semel.v1.ClaimAnswer.waiting")
-        .boxed(".semel.v1.OwnerAnswer.waiting")
-        // Ordered maps, so that the same answer is always the same bytes.
-        .btree_map(".")
-        .compile_fds_with_config(descriptors, config)?;
-    Ok(())
-}
-
 /// Derives `Deserialize` for what requests contain and `Serialize` for what answers contain.
-fn derive_json(schema: &DescriptorPool, config: &mut Config) {
+pub(crate) fn derive_json(schema: &DescriptorPool, config: &mut Config) {
     let (mut read, mut written) = (Vec::new(), Vec::new());
     for service in schema.services() {
         for method in service.methods().filter(|method| method.name() != "Session") {
@@ -58,30 +24,37 @@ fn derive_json(schema: &DescriptorPool, config: &mut Config) {
             "Outcome" => r#"try_from = "crate::json::SentOutcome""#,
             _ => "default, deny_unknown_fields",
         };
-        config
-            .message_attribute(path(message.full_name()), format!("#[derive(serde::Deserialize)] #[serde({options})]"));
+        config.message_attribute(
+            path(message.full_name()),
+            with_json(&format!("derive(serde::Deserialize), serde({options})")),
+        );
     }
     for message in &written {
-        config.type_attribute(path(message.full_name()), "#[derive(serde::Serialize)]");
+        config.type_attribute(path(message.full_name()), with_json("derive(serde::Serialize)"));
     }
-    config.message_attribute(".semel.v1.ClaimAnswer", r#"#[serde(remote = "Self")]"#);
-    config.message_attribute(".semel.v1.ItemAnswer", "#[serde(transparent)]");
-    config.enum_attribute(".semel.v1.ItemAnswer.answer", r#"#[serde(rename_all = "snake_case")]"#);
+    config.message_attribute(".semel.v1.ClaimAnswer", with_json(r#"serde(remote = "Self")"#));
+    config.message_attribute(".semel.v1.ItemAnswer", with_json("serde(transparent)"));
+    config.enum_attribute(".semel.v1.ItemAnswer.answer", with_json(r#"serde(rename_all = "snake_case")"#));
 
     for message in schema.all_messages().filter(|message| read.contains(message) || written.contains(message)) {
         for field in message.fields() {
             let options = [conversion(&field), omission(&field)].into_iter().flatten();
             for option in options {
-                config.field_attribute(path(field.full_name()), format!("#[serde({option})]"));
+                config.field_attribute(path(field.full_name()), with_json(&format!("serde({option})")));
             }
         }
     }
     for words in schema.all_enums().filter(|words| words.package_name() == "semel.v1") {
         let words_path = path(words.full_name());
-        config.field_attribute(format!("{words_path}.{}", words.default_value().name()), "#[serde(skip)]");
-        config.enum_attribute(&words_path, "#[derive(serde::Deserialize, serde::Serialize)]");
-        config.enum_attribute(&words_path, r#"#[serde(rename_all = "snake_case")]"#);
+        config.field_attribute(format!("{words_path}.{}", words.default_value().name()), with_json("serde(skip)"));
+        config.enum_attribute(&words_path, with_json("derive(serde::Deserialize, serde::Serialize)"));
+        config.enum_attribute(&words_path, with_json(r#"serde(rename_all = "snake_case")"#));
     }
+}
+
+/// An attribute that applies only with the feature `json` of `semel-proto`. The client builds without it.
+fn with_json(attribute: &str) -> String {
+    format!(r#"#[cfg_attr(feature = "json", {attribute})]"#)
 }
 
 fn path(full_name: &str) -> String {
