@@ -84,7 +84,7 @@ pub(crate) async fn watch(shared: Weak<Shared>) {
             tracing::error!(
                 ?members,
                 "a disk was rolled back and acknowledged writes were lost: these members committed other entries than \
-                 this node. Keep all data directories, and see docs/operations/restore.md"
+                 this node. Keep all data directories, and see docs/operations/rolled-back-disk.md"
             );
         }
         reported = members;

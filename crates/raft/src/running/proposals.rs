@@ -43,14 +43,16 @@ use crate::{
 const POSITION_MARGIN: u64 = 1 << 30;
 
 pub(crate) fn diverged() -> Refusal {
-    unavailable("the members' logs have diverged because a disk was rolled back; see docs/operations/restore.md")
+    unavailable(
+        "the members' logs have diverged because a disk was rolled back; see docs/operations/rolled-back-disk.md",
+    )
 }
 
 /// Why a quarantine can't end while this member has diverged.
 pub(crate) fn holds_lost_writes(node: NodeId) -> Refusal {
     wrong_state(format!(
         "node {node} holds acknowledged writes that the cluster has lost; save them and replace the node first \
-         (docs/operations/restore.md)"
+         (docs/operations/rolled-back-disk.md)"
     ))
 }
 
