@@ -10,6 +10,7 @@ use maud::{Html, html};
 use parking_lot::Mutex;
 use semel_api::{http::admin::Observed, service::Calls};
 use semel_core::{limits, refusal::Refusal};
+use semel_runtime::task::spawn;
 use tokio::time::Instant;
 
 use super::{Console, html::table, page::Page, units};
@@ -91,7 +92,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
         }
         drop(kept);
         self.take();
-        tokio::spawn(sampling(Arc::downgrade(self)));
+        spawn(sampling(Arc::downgrade(self)));
     }
 
     fn take(&self) {

@@ -16,7 +16,7 @@ use semel_core::{
     limits,
     refusal::{Code, Refusal},
 };
-use semel_runtime::entropy;
+use semel_runtime::{entropy, task::spawn};
 use tokio::time::Instant;
 
 use super::{
@@ -224,7 +224,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
             progress.stopped = None;
             let (this, kept, caller) = (Arc::clone(self), Arc::clone(&kept), Arc::clone(&session.caller));
             // It ends with the plan, or at the first call that the node can't serve.
-            tokio::spawn(async move {
+            spawn(async move {
                 let stopped = this.run_plan(&kept, &caller).await.err();
                 let mut progress = kept.progress.lock();
                 (progress.is_running, progress.stopped, progress.used) = (false, stopped, Instant::now());

@@ -36,7 +36,7 @@ use semel_records::{
     data::{Command, Deed, WritesEnded},
     rules::State,
 };
-use semel_runtime::{blocking_pool, entropy};
+use semel_runtime::{blocking_pool, entropy, task::spawn};
 use semel_storage::{
     backup::{BackupError, Origin, manifest::time_text, ring::Ring, source, source::Written},
     disk::{Disk, DiskError, File, Mode},
@@ -224,7 +224,7 @@ impl Backups {
             self.remove(&id);
             return Err(refusal);
         }
-        tokio::spawn(Arc::clone(self).write_and_keep(id.clone(), actor.to_owned(), written));
+        spawn(Arc::clone(self).write_and_keep(id.clone(), actor.to_owned(), written));
         Ok(id)
     }
 
@@ -355,7 +355,7 @@ impl Backups {
         let file = self.disk.open(&self.path(id), Mode::Read).map_err(|error| failed(&error.into()))?;
         let (pieces, body) = mpsc::channel(limits::BACKUP_PIECES_MAX);
         let (this, id) = (Arc::clone(self), id.to_owned());
-        tokio::spawn(async move { this.send(&id, &file, offset..written.bytes, &pieces).await });
+        spawn(async move { this.send(&id, &file, offset..written.bytes, &pieces).await });
         let mut response = Response::new(Body::from_stream(ReceiverStream::new(body)));
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, header::HeaderValue::from_static("application/octet-stream"));

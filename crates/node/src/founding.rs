@@ -9,7 +9,7 @@ use semel_core::{
 };
 use semel_raft::{Addresses, Consensus, FormError};
 use semel_records::data::{Blob, Init, Limits, Policy, Token, Wrapped};
-use semel_runtime::entropy;
+use semel_runtime::{entropy, task::spawn};
 use semel_storage::encryption::{Cipher, key::Key};
 use tokio::task::JoinHandle;
 
@@ -89,7 +89,7 @@ pub(crate) async fn form_alone(
     let founding = Founding { cluster_name: config.cluster_name.clone(), first_token: config.first_token.clone() };
     if consensus.has_log() {
         // Nearly always formed already, and the listeners must not wait until the log is applied.
-        return Ok(Some(tokio::spawn(finish_forming(consensus.clone(), members, founding))));
+        return Ok(Some(spawn(finish_forming(consensus.clone(), members, founding))));
     }
     form(consensus, members, &founding).await?;
     Ok(None)

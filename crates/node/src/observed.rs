@@ -28,6 +28,7 @@ use semel_records::{
 use semel_runtime::{
     body_idle_timeout::IdleTimeoutBody,
     metrics::{OfMember, OfOperation, OfTenant, OfZone, export_failures, gauge_value},
+    task::spawn,
 };
 use semel_storage::store::directory::EngineKind;
 use tokio::{runtime::Handle, task::JoinSet};
@@ -297,7 +298,7 @@ impl Observed for Observing {
         let detail = Json::object([("node_id", Json::u64_text(self.consensus.status().node_id)), ("tenant", tenant)]);
         let (consensus, actor) = (self.consensus.clone(), caller.actor(None).to_owned());
         // Nobody is kept from looking into a cluster that takes nothing on. It ends when the row stands or its time is over.
-        tokio::spawn(async move {
+        spawn(async move {
             if let Err(refusal) = consensus.note(Deed::ConsoleSignedIn, &actor, &detail).await {
                 tracing::warn!(%actor, %refusal, "could not write a console sign-in to the audit log");
             }

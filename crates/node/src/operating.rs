@@ -14,6 +14,7 @@ use semel_core::{
     refusal::{Code, Refusal},
 };
 use semel_raft::{Addresses, Bootstrapped, Consensus, FormError, MembershipState, NodeRole};
+use semel_runtime::task::spawn;
 
 use super::{
     backlog::examined_tenants,
@@ -47,7 +48,7 @@ impl Operated for Operating {
     async fn operate(&self, caller: Caller, operation: Operation) -> Result<Json, Refusal> {
         // In a task of its own: a change goes through its steps, whether or not somebody still waits for it.
         let this = self.clone();
-        let done = tokio::spawn(async move { this.done(&caller, operation).await }).await;
+        let done = spawn(async move { this.done(&caller, operation).await }).await;
         done.unwrap_or_else(|_| Err(Refusal::new(Code::Internal, "the change failed; see the node's log")))
     }
 }

@@ -26,6 +26,7 @@ use semel_runtime::{
     blocking_pool,
     clock::{Clock, Monotonic},
     entropy,
+    task::spawn,
 };
 use semel_storage::{
     backup::{
@@ -144,7 +145,7 @@ impl Restores {
             }
         };
         let (this, actor) = (Arc::clone(self), actor.to_owned());
-        let forming = tokio::spawn(async move {
+        let forming = spawn(async move {
             let _alone = alone;
             let formed = this.form(head, began, &actor, senders_clock).await;
             if formed.is_err() {

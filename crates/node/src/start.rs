@@ -18,6 +18,7 @@ use semel_runtime::{
     blocking_pool::{self, DedicatedRuntime},
     clock::Clock,
     metrics::Metrics,
+    task::spawn,
 };
 use semel_storage::{
     disk::{Disk, Lock},
@@ -96,7 +97,7 @@ pub(crate) async fn assemble(config: Config, world: World, console_ports: Consol
     ports.open(&aside)?;
     let (stopping, _) = watch::channel(false);
     let listeners = vec![
-        tokio::spawn(parts.serve_clients(ports.clients, console, &stopping)),
+        spawn(parts.serve_clients(ports.clients, console, &stopping)),
         aside.spawn(parts.serve_admins(ports.admins, admin_routes, &stopping)),
     ];
     // Other nodes are answered until the very end: while this one stops, it hands over.
@@ -105,19 +106,19 @@ pub(crate) async fn assemble(config: Config, world: World, console_ports: Consol
     let peers = secure.peers(ports.peers.listener, &calls.metrics);
     let refusals = RefusalsTold { auth: Arc::clone(&auth), consensus: consensus.clone(), node_id: config.node_id };
     let mut others = vec![
-        tokio::spawn(Arc::clone(&auth).keep_fresh()),
-        tokio::spawn(Arc::clone(&secure).keep_fresh(config.tls.reload)),
-        tokio::spawn(tokens.keep_tidy()),
-        tokio::spawn(publish_static(Arc::clone(&auth), consensus.clone())),
-        tokio::spawn(Arc::clone(&calls.touch).keep()),
-        tokio::spawn(incidents::log(consensus.clone(), Arc::clone(&calls))),
-        tokio::spawn(observed::count_held_requests(consensus.clone(), Arc::clone(&calls))),
-        tokio::spawn(refusals.clone().run()),
-        tokio::spawn(encryption::give_way_while_locked(consensus.clone())),
-        tokio::spawn(keeper.keep()),
-        tokio::spawn(consensus.serve_peers(peers, ended.subscribe())),
+        spawn(Arc::clone(&auth).keep_fresh()),
+        spawn(Arc::clone(&secure).keep_fresh(config.tls.reload)),
+        spawn(tokens.keep_tidy()),
+        spawn(publish_static(Arc::clone(&auth), consensus.clone())),
+        spawn(Arc::clone(&calls.touch).keep()),
+        spawn(incidents::log(consensus.clone(), Arc::clone(&calls))),
+        spawn(observed::count_held_requests(consensus.clone(), Arc::clone(&calls))),
+        spawn(refusals.clone().run()),
+        spawn(encryption::give_way_while_locked(consensus.clone())),
+        spawn(keeper.keep()),
+        spawn(consensus.serve_peers(peers, ended.subscribe())),
     ];
-    others.extend(forming.into_iter().chain(backup_check.map(tokio::spawn)));
+    others.extend(forming.into_iter().chain(backup_check.map(spawn)));
     Ok(Node {
         _kept: Kept(consensus.clone()),
         consensus,

@@ -97,8 +97,8 @@ use semel_core::{
     refusal::{Obstacle, Refusal},
 };
 use semel_records::{codec::Logged, data::Applied, rules::State};
-use semel_runtime::net::Listener;
 pub use semel_runtime::settings::Addresses;
+use semel_runtime::{net::Listener, task::spawn};
 use semel_storage::{encryption::Keychain, store::records::Records};
 use tokio::{
     sync::{Mutex, watch},
@@ -188,24 +188,24 @@ impl Consensus {
             stopped: watch::Sender::new(false),
             removed: watch::Sender::new(false),
         });
-        let rounds = tokio::spawn(status_poll::rounds(Arc::downgrade(&shared)));
-        let marks = tokio::spawn(status_poll::marks(Arc::downgrade(&shared)));
-        let damages = tokio::spawn(damage::damages(Arc::downgrade(&shared)));
-        let healing = tokio::spawn(damage::healing(Arc::downgrade(&shared)));
-        let moves = tokio::spawn(address_updates::follow_addresses(Arc::downgrade(&shared)));
-        let room = tokio::spawn(handover::watch(Arc::downgrade(&shared)));
-        let erasing = tokio::spawn(key_erasure::erase(Arc::downgrade(&shared)));
-        let pace = tokio::spawn(key_erasure::pace(Arc::downgrade(&shared)));
+        let rounds = spawn(status_poll::rounds(Arc::downgrade(&shared)));
+        let marks = spawn(status_poll::marks(Arc::downgrade(&shared)));
+        let damages = spawn(damage::damages(Arc::downgrade(&shared)));
+        let healing = spawn(damage::healing(Arc::downgrade(&shared)));
+        let moves = spawn(address_updates::follow_addresses(Arc::downgrade(&shared)));
+        let room = spawn(handover::watch(Arc::downgrade(&shared)));
+        let erasing = spawn(key_erasure::erase(Arc::downgrade(&shared)));
+        let pace = spawn(key_erasure::pace(Arc::downgrade(&shared)));
         shared.tasks.lock().extend([rounds, marks, damages, healing, moves, room, erasing, pace]);
         shared.tasks.lock().extend([
-            tokio::spawn(cluster::rollback::watch(Arc::downgrade(&shared))),
-            tokio::spawn(cluster::rollback::sync_history(Arc::downgrade(&shared.peers.history))),
-            tokio::spawn(cluster::preference::watch(Arc::downgrade(&shared))),
-            tokio::spawn(cluster::stall::watch(Arc::downgrade(&shared))),
+            spawn(cluster::rollback::watch(Arc::downgrade(&shared))),
+            spawn(cluster::rollback::sync_history(Arc::downgrade(&shared.peers.history))),
+            spawn(cluster::preference::watch(Arc::downgrade(&shared))),
+            spawn(cluster::stall::watch(Arc::downgrade(&shared))),
         ]);
         if let Some(opened) = waiting {
             // This task ends with a verdict or when the node stops, and closes the log unless Raft starts.
-            let vouching = tokio::spawn(Arc::clone(&shared).run_rejoin_check(opened));
+            let vouching = spawn(Arc::clone(&shared).run_rejoin_check(opened));
             *shared.vouching.lock() = Some(vouching);
         }
         Ok(Self { shared })

@@ -6,6 +6,7 @@
 mod background;
 
 use std::{
+    any::Any,
     io,
     path::Path,
     sync::OnceLock,
@@ -13,6 +14,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt;
 use tokio::{
     runtime::{self, EnterGuard, Runtime},
     task::{JoinError, JoinHandle as Task},
@@ -33,8 +35,10 @@ pub fn simulate(delay: Delay) {
     let _ = SIMULATED.set(delay);
 }
 
-/// Starts `job` on the blocking pool. It runs whether or not the result is awaited.
-pub fn start<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> Task<T> {
+/// A job's result with its type erased, so that all jobs share one copy of Tokio's task code. See [`crate::task`].
+type Erased = Box<dyn Any + Send>;
+
+fn spawn_erased(job: Box<dyn FnOnce() -> Erased + Send>) -> Task<Erased> {
     match SIMULATED.get() {
         None => tokio::task::spawn_blocking(job),
         Some(_) => tokio::spawn(async move {
@@ -44,12 +48,21 @@ pub fn start<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> Tas
     }
 }
 
+/// Starts `job` on the blocking pool, and doesn't wait for it.
+pub fn start(job: impl FnOnce() + Send + 'static) {
+    spawn_erased(Box::new(|| {
+        job();
+        Box::new(())
+    }));
+}
+
 /// Runs `job` on the blocking pool, and returns its result.
 ///
 /// # Errors
 /// If the job panicked, or the runtime is shutting down.
 pub async fn run<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
-    start(job).await
+    let result = spawn_erased(Box::new(|| Box::new(job()))).await?;
+    Ok(*result.downcast().expect("the job returned a `T`"))
 }
 
 /// Sleeps for the simulated latency of the disk that holds `dir`. Outside the simulation it returns immediately.
@@ -83,7 +96,7 @@ impl Worker {
     ) -> io::Result<Self> {
         match SIMULATED.get() {
             None => thread::Builder::new().name(name.to_owned()).spawn(body).map(Self::Thread),
-            Some(_) => Ok(Self::Task(tokio::spawn(task))),
+            Some(_) => Ok(Self::Task(crate::task::spawn(task))),
         }
     }
 
@@ -127,8 +140,8 @@ impl DedicatedRuntime {
     /// Spawns a task on this runtime.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> Task<()> {
         match &self.0 {
-            Some(runtime) => runtime.spawn(task),
-            None => tokio::spawn(task),
+            Some(runtime) => runtime.spawn(task.boxed()),
+            None => crate::task::spawn(task),
         }
     }
 }

@@ -30,6 +30,7 @@ pub mod net;
 pub mod rate;
 #[cfg(feature = "server")]
 pub mod settings;
+pub mod task;
 #[cfg(feature = "server")]
 pub mod text_file;
 pub mod tls;

@@ -12,7 +12,7 @@ use http::{Request, header};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use semel_core::{limits, refusal::Refusal};
-use semel_runtime::memory_budget::Account;
+use semel_runtime::{memory_budget::Account, task::spawn};
 use tokio::{runtime::Handle, sync::SemaphorePermit, time::timeout};
 
 use super::uploads::{SMALL_BYTES_MAX, Uploads};
@@ -71,7 +71,7 @@ pub(super) fn linger(mut body: Incoming) {
         return;
     }
     // Ends after `LINGER_MS` at the latest, or with its connection.
-    tokio::spawn(async move {
+    spawn(async move {
         let mut left = limits::LINGER_BYTES_MAX;
         let drain = async {
             while let Some(Ok(frame)) = body.frame().await {

@@ -25,6 +25,7 @@ use semel_proto::{frames, v1};
 use semel_runtime::{
     memory_budget::{Account, Share},
     net::Retires,
+    task::spawn,
     traces,
 };
 use tokio::{
@@ -120,7 +121,7 @@ pub(super) fn open<C: Calls>(
     let session =
         Session { api, caller, forwards, retires, account, running, waiting, turns, queued: 0, _place: place };
     // Ends by itself once `answers` is dropped, which is when the stream to the client is.
-    tokio::spawn(async move { session.run(frames, out).await });
+    spawn(async move { session.run(frames, out).await });
     Ok(Box::pin(ReceiverStream::new(answers).map(|(frame, _share)| frame)))
 }
 

@@ -34,7 +34,7 @@ use semel_core::{
     refusal::{Code, Effect},
 };
 use semel_proto::v1;
-use semel_runtime::failures::Cause;
+use semel_runtime::{failures::Cause, task::spawn};
 use tokio::{
     sync::{Semaphore, oneshot, watch},
     time::{Instant, timeout},
@@ -338,7 +338,7 @@ impl Door {
                 let (told, tell) = oneshot::channel();
                 // Outlives the client. It ends with the upstream's time-out, or in the layer with the handler, and then
                 // the report's deadline; `drain` waits for it.
-                tokio::spawn(with_traceparent(None, work.run(told, claim, upstream, request)));
+                spawn(with_traceparent(None, work.run(told, claim, upstream, request)));
                 // The task panicked or the runtime is stopping. Dropping the claim has suspended it.
                 tell.await.map(Answer::First).map_err(|_| Problem::of(rules::PROBLEM_INTERRUPTED))
             }

@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 use semel_core::limits;
 use semel_runtime::{
     net::{Net, Stream},
+    task::spawn,
     tls::Trust,
 };
 use tokio::time::{Instant, timeout};
@@ -290,7 +291,7 @@ async fn over_http_1(stream: Stream) -> hyper::Result<http1::SendRequest<Body>> 
     let (sender, connection) =
         http1::Builder::new().max_headers(RESPONSE_HEADERS_MAX).handshake(TokioIo::new(HeardOut::new(stream))).await?;
     // Ends with its connection, which ends with its sender.
-    tokio::spawn(async move {
+    spawn(async move {
         if let Err(error) = connection.with_upgrades().await {
             tracing::debug!(%error, "a connection to the upstream ended");
         }

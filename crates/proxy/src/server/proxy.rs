@@ -15,7 +15,7 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use semel_core::{limits, refusal::Code};
-use semel_runtime::{failures::Cause, traces};
+use semel_runtime::{failures::Cause, task::spawn, traces};
 use tokio::{
     io::copy_bidirectional,
     sync::{Semaphore, watch},
@@ -340,7 +340,7 @@ impl Proxy {
         let protocol = response.headers().get(header::UPGRADE).cloned();
         let mut ending = self.ending.clone();
         // Ends with either side, or with the proxy.
-        tokio::spawn(async move {
+        spawn(async move {
             let _place = place;
             let joined = async {
                 let (Ok(client), Ok(server)) = tokio::join!(client, server) else { return };
@@ -383,7 +383,7 @@ fn linger(mut body: Incoming) {
         return;
     }
     // Ends after `LINGER` at the latest, at a pause, or with its connection.
-    tokio::spawn(async move {
+    spawn(async move {
         let mut left = limits::LINGER_BYTES_MAX;
         let drain = async {
             while let Ok(Some(Ok(frame))) = timeout(Duration::from_millis(limits::LINGER_MS), body.frame()).await {

@@ -13,6 +13,7 @@ use semel_runtime::{
     listener::{self, Bounds},
     metrics,
     net::{Listener, Net},
+    task::spawn,
     tls::{self, Certificates, TlsError, TlsListener, Trust},
 };
 use tokio::{
@@ -225,11 +226,11 @@ impl Serving {
                 async move { shown(&proxy, certificates.as_deref(), &request).await }
             };
             let bounds = Bounds { connections_max: limits::PROXY_METRICS_CONNECTIONS_MAX, ..bounds };
-            Ok((address, tokio::spawn(listener::serve::<(), _, _>(listener, bounds, None, show, stopped.clone()))))
+            Ok((address, spawn(listener::serve::<(), _, _>(listener, bounds, None, show, stopped.clone()))))
         });
         let metrics = metrics.transpose()?;
-        let port = tokio::spawn(listener::serve::<(), _, _>(listener, bounds, None, answer, stopped));
-        let fresh = certificates.clone().map(|certificates| tokio::spawn(keep_fresh(certificates)));
+        let port = spawn(listener::serve::<(), _, _>(listener, bounds, None, answer, stopped));
+        let fresh = certificates.clone().map(|certificates| spawn(keep_fresh(certificates)));
         Ok(Self { listen, engine, stopping, ending, port, metrics, fresh, certificates, drain: config.drain_timeout })
     }
 

@@ -21,7 +21,7 @@ use hyper::{
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use semel_core::limits;
-use semel_runtime::net::Stream;
+use semel_runtime::{net::Stream, task::spawn};
 use tokio::{
     sync::MutexGuard,
     time::{Instant, timeout, timeout_at},
@@ -51,7 +51,7 @@ struct InTurn(Arc<Mutex<()>>);
 impl<F: Future + Send + 'static> Executor<F> for InTurn {
     fn execute(&self, task: F) {
         let turn = Arc::clone(&self.0);
-        tokio::spawn(async move {
+        spawn(async move {
             let mut task = std::pin::pin!(task);
             std::future::poll_fn(|context| {
                 let _turn = turn.lock();

@@ -22,7 +22,7 @@ use semel_records::{
     codec::Logged,
     data::{Command, Init},
 };
-use semel_runtime::{fatal, settings::Addresses};
+use semel_runtime::{fatal, settings::Addresses, task::spawn};
 use semel_storage::wal::{Identity, Wal, WalError};
 use tokio::time::Instant;
 use tonic::Status;
@@ -394,7 +394,7 @@ impl Shared {
     /// in a separate task, so that it isn't cancelled if that member stops waiting.
     pub(crate) async fn join(self: &Arc<Self>, disk_id: DiskId) -> Result<Arc<Running>, Status> {
         let this = Arc::clone(self);
-        let joining = tokio::spawn(async move {
+        let joining = spawn(async move {
             let _alone = this.forming.lock().await;
             if this.running.load().is_none() {
                 // Meanwhile the promise may have been withdrawn, or the node may have begun to wait for

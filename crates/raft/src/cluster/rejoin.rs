@@ -22,7 +22,7 @@ use semel_core::{
     limits, planted,
 };
 use semel_records::{data::Command, rules::State};
-use semel_runtime::fatal;
+use semel_runtime::{fatal, task::spawn};
 use semel_storage::wal::Identity;
 use tokio::time::Instant;
 
@@ -286,7 +286,7 @@ impl Shared {
                 self.running.store(Some(Arc::new(running)));
                 self.standing.lock().rejoining = None;
                 if rejoining.has_cut {
-                    self.tasks.lock().push(tokio::spawn(truncated_tail::catch_up(Arc::downgrade(self), rejoining)));
+                    self.tasks.lock().push(spawn(truncated_tail::catch_up(Arc::downgrade(self), rejoining)));
                 }
                 return;
             }

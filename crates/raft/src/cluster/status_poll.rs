@@ -13,7 +13,7 @@ use semel_core::{
     limits, planted,
 };
 use semel_records::{data::Feature, rules::State};
-use semel_runtime::{fatal, net::without_wildcard};
+use semel_runtime::{fatal, net::without_wildcard, task::spawn};
 use semel_storage::wal::Identity;
 
 use crate::{
@@ -173,7 +173,7 @@ impl Shared {
         self.peers.history.retain(|end| members.get(&end.node_id).is_some_and(|member| member.disk_id == end.disk_id));
         let settling = Arc::clone(&running);
         // Spawned, because it waits for a quorum and must not delay the poll.
-        tokio::spawn(async move {
+        spawn(async move {
             settling.changes.settle().await;
             settling.proposals.raise_feature_level().await;
         });

@@ -39,7 +39,7 @@ use semel_records::{
     data::{ClusterStopped, Command, Feature},
     rules::{State, admin::clocks},
 };
-use semel_runtime::metrics::Metrics;
+use semel_runtime::{metrics::Metrics, task::spawn};
 use tokio::{
     sync::{oneshot, watch},
     task::yield_now,
@@ -315,7 +315,7 @@ impl Proposer {
         let (encoded, replies): (Vec<_>, Vec<_>) =
             commands.into_iter().map(|queued| (queued.bytes, queued.reply)).unzip();
         let (forward, until) = (Arc::clone(&self.forward), tokio::time::Instant::now() + self.propose_timeout);
-        tokio::spawn(async move {
+        spawn(async move {
             let _held = (in_flight, ends);
             for mut message in previous {
                 let _closed = message.changed().await;

@@ -15,6 +15,7 @@ use openraft::{
     raft::linearizable_read::{Linearizer, LinearizerOption},
 };
 use semel_core::id::NodeId;
+use semel_runtime::task::spawn;
 
 use crate::{
     base::{
@@ -66,7 +67,7 @@ pub(crate) async fn confirm_directly(forward: &Forward, at_most: Duration) -> Op
                 .client(node)
                 .filter(|client| membership.get_node(&node).is_some_and(|member| member.disk_id == client.to.disk_id))
         })
-        .map(|client| tokio::spawn(tokio::time::timeout(at_most, heartbeat(client, vote, at_most))))
+        .map(|client| spawn(tokio::time::timeout(at_most, heartbeat(client, vote, at_most))))
         .collect();
     let mut accepted = BTreeSet::from([own]);
     while !membership.get_joint_config().iter().all(|set| set.intersection(&accepted).count() > set.len() / 2) {

@@ -108,7 +108,7 @@ impl Drop for Tasks {
 
 /// Spawns a background task. A panic in it ends the process, because its callers would otherwise wait forever.
 pub(super) fn spawn(name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-    tokio::spawn(async move {
+    semel_runtime::task::spawn(async move {
         if AssertUnwindSafe(task).catch_unwind().await.is_err() {
             fatal::end(format!("a consensus task failed: {name}"));
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use semel_core::id::{ClusterId, DiskId};
 use semel_records::rules::State;
-use semel_runtime::net::CertifiedNode;
+use semel_runtime::{net::CertifiedNode, task::spawn};
 use tonic::Status;
 
 use crate::{
@@ -118,7 +118,7 @@ impl Shared {
     /// It runs in a separate task, so that the caller gets its response meanwhile.
     fn wait_for_replace(self: &Arc<Self>, envelope: &Envelope) {
         let (this, from, cluster_id) = (Arc::clone(self), envelope.from.node_id, envelope.cluster_id);
-        tokio::spawn(async move {
+        spawn(async move {
             let _alone = this.forming.lock().await;
             let Some(running) = this.running.load_full() else { return };
             if running.identity.cluster_id == cluster_id {

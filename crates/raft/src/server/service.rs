@@ -9,7 +9,7 @@ use futures_util::{
 };
 use parking_lot::Mutex;
 use semel_core::{limits, planted};
-use semel_runtime::net::CertifiedNode;
+use semel_runtime::{net::CertifiedNode, task::spawn};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -69,7 +69,7 @@ fn answer(running: &Running, asked: &Envelope, body: bytes::Bytes) -> Frame {
 
 /// Runs `work` in a separate task, so that it isn't cancelled if the caller disconnects.
 pub(super) async fn apart<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> Result<T, Status> {
-    tokio::spawn(work).await.map_err(|_| Status::internal("the peer request failed"))
+    spawn(work).await.map_err(|_| Status::internal("the peer request failed"))
 }
 
 impl PeerService {

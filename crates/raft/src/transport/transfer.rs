@@ -8,6 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use semel_core::{id::NodeId, limits};
+use semel_runtime::task::spawn;
 use semel_storage::store::snapshot::{SnapshotError, read::SnapshotPieces};
 use tokio::{
     sync::mpsc,
@@ -68,7 +69,7 @@ impl Sender {
         let vote = timeout(TRANSFER_TIME_MAX, attempts).await.map_err(|_| self.client.silent())??;
         tracing::info!(to, index, "the member installed the snapshot");
         let end = log.last().map_or(index, |id| id.index);
-        tokio::spawn(hold_until_caught_up(hold, Arc::downgrade(&self.peers), to, index..end));
+        spawn(hold_until_caught_up(hold, Arc::downgrade(&self.peers), to, index..end));
         Ok(vote)
     }
 
@@ -93,7 +94,7 @@ impl Sender {
         let header = Header { vote: self.vote, id };
         // Read at most one piece ahead of the one being sent.
         let ((parts, queued), read) = (mpsc::channel(1), Arc::new(OnceLock::new()));
-        tokio::spawn(read_pieces(header, pieces, parts, Arc::clone(&read)));
+        spawn(read_pieces(header, pieces, parts, Arc::clone(&read)));
         match (self.client.snapshot(ReceiverStream::new(queued)).await, read.get()) {
             (_, Some(Err(error))) => Err(self.suspect(unreadable(error)).await),
             (Err(error @ LinkError::Refused { .. }), Some(Ok(()))) => Err(self.suspect(error).await),

@@ -11,7 +11,7 @@ use std::{convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Durat
 use axum::body::Body;
 use futures_util::{
     StreamExt,
-    future::{self, Either, FutureExt},
+    future::{self, BoxFuture, Either, FutureExt},
     stream::FuturesUnordered,
 };
 use http::{HeaderValue, Request, Response, Version, header};
@@ -114,17 +114,52 @@ impl Strangers {
 /// Each request's extensions describe its connection: [`CertificateIdentity`](crate::net::CertificateIdentity),
 /// [`Authenticated`](crate::net::Authenticated), [`Retires`], its [`Account`], and an `Arc<S>` with the caller's own
 /// per-connection state.
-pub async fn serve<S, A, F>(
+pub fn serve<S, A, F>(
     listener: Box<dyn Listener>,
     bounds: Bounds,
     metrics: Option<Arc<Metrics>>,
     answer: A,
-    mut stopping: watch::Receiver<bool>,
-) where
+    stopping: watch::Receiver<bool>,
+) -> BoxFuture<'static, ()>
+where
     S: Default + Send + Sync + 'static,
     A: Fn(Request<Incoming>, SocketAddr) -> F + Clone + Send + Sync + 'static,
     F: Future<Output = Response<Body>> + Send + 'static,
 {
+    let new_handler = move |from| -> Handler {
+        let (answer, state) = (answer.clone(), Arc::<S>::default());
+        Box::new(move |mut request| {
+            request.extensions_mut().insert(Arc::clone(&state));
+            answer(request, from).boxed()
+        })
+    };
+    serve_erased(listener, bounds, metrics, Box::new(new_handler), stopping)
+}
+
+/// Answers the requests of one connection. As a trait object, it lets every port share one copy of hyper's server.
+type Handler = Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
+/// Makes the handler for a connection from this address.
+type NewHandler = Box<dyn Fn(SocketAddr) -> Handler + Send>;
+
+// The body of an `async fn` is compiled by each crate that awaits it, unless a function of its own crate boxes it.
+#[inline(never)]
+fn serve_erased(
+    listener: Box<dyn Listener>,
+    bounds: Bounds,
+    metrics: Option<Arc<Metrics>>,
+    new_handler: NewHandler,
+    stopping: watch::Receiver<bool>,
+) -> BoxFuture<'static, ()> {
+    accept(listener, bounds, metrics, new_handler, stopping).boxed()
+}
+
+async fn accept(
+    listener: Box<dyn Listener>,
+    bounds: Bounds,
+    metrics: Option<Arc<Metrics>>,
+    new_handler: NewHandler,
+    mut stopping: watch::Receiver<bool>,
+) {
     let mut guard = Guard::new(bounds.connections_max, bounds.per_address_max, metrics);
     let kept = MemoryBudget::new(bounds.kept_bytes_max);
     // Owns the connection tasks, so any that remain are aborted when this function returns.
@@ -158,7 +193,8 @@ pub async fn serve<S, A, F>(
             continue;
         };
         let known = (activity, slot, kept.account());
-        connections.spawn(connection::<S, A, F>(server.clone(), accepted, known, bounds, answer.clone(), ends.clone()));
+        let handler = new_handler(accepted.from);
+        connections.spawn(connection(server.clone(), accepted, known, bounds, handler, ends.clone()).boxed());
     }
     drop(listener);
     let drained = async { while connections.join_next().await.is_some() {} };
@@ -173,30 +209,24 @@ async fn stopped(stopping: &mut watch::Receiver<bool>) {
 }
 
 /// Serves one connection until the client closes it, it hits a limit or timeout, or the listener shuts down.
-async fn connection<S, A, F>(
+async fn connection(
     server: auto::Builder<TokioExecutor>,
     accepted: Accepted,
     (activity, slot, account): (Arc<Activity>, Arc<Slot>, Arc<Account>),
     bounds: Bounds,
-    answer: A,
+    handler: Handler,
     mut ends: watch::Receiver<bool>,
-) where
-    S: Default + Send + Sync + 'static,
-    A: Fn(Request<Incoming>, SocketAddr) -> F + Clone + Send + Sync + 'static,
-    F: Future<Output = Response<Body>> + Send + 'static,
-{
-    let Accepted { stream, from, shown, node: _, retires } = accepted;
+) {
+    let Accepted { stream, from: _, shown, node: _, retires } = accepted;
     let heads = bounds.heads;
     let timeouts = Timeouts { head: heads.timeout, idle: bounds.idle, unproven: bounds.strangers.end_after() };
     let socket = oversized::Explained::new(Watched::new(stream, &activity), &activity, heads);
     let (requests, own) = (Arc::clone(&activity), Arc::clone(&account));
-    let state = Arc::<S>::default();
     let service = service_fn(move |mut request: Request<Incoming>| {
         let answering = requests.answering();
         let account = Arc::clone(&own);
         request.extensions_mut().insert(Arc::clone(&requests.proven));
         request.extensions_mut().insert(Arc::clone(&own));
-        request.extensions_mut().insert(Arc::clone(&state));
         if let Some(shown) = &shown {
             request.extensions_mut().insert(Arc::clone(shown));
         }
@@ -207,7 +237,7 @@ async fn connection<S, A, F>(
         let version = request.version();
         let answered = match is_too_long {
             true => Either::Left(future::lazy(move |_| oversized::response(heads))),
-            false => Either::Right(answer(request, from)),
+            false => Either::Right(handler(request)),
         };
         // `map` instead of an async block, which would store the future twice: once captured, and once while awaiting
         // it.

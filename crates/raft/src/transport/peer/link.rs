@@ -16,7 +16,7 @@ use http::{Request, Response, Uri};
 use hyper::{body::Incoming, client::conn::http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use semel_core::{id::NodeId, limits};
-use semel_runtime::net::Net;
+use semel_runtime::{net::Net, task::spawn};
 use tokio::{sync::Mutex, time::Instant};
 use tonic::{Status, body::Body};
 
@@ -223,7 +223,7 @@ impl Link {
             .map_err(io::Error::other)?;
         let address = self.address.clone();
         // This task ends when the connection closes, or its last client is dropped.
-        tokio::spawn(async move {
+        spawn(async move {
             if let Err(error) = driver.await {
                 tracing::debug!(%address, %error, "a connection to a member has ended");
             }
