@@ -27,7 +27,8 @@ const IMPORTS_ONLY: &[(&str, &[&str])] = &[
     ("memory_budget", &[]),
     ("traces", &["id"]),
     ("body_idle_timeout", &[]),
-    ("blocking_pool", &["limits"]),
+    ("task", &[]),
+    ("blocking_pool", &["limits", "task"]),
     ("planted", &[]),
 ];
 
