@@ -2,9 +2,10 @@
 
 use std::process::Command;
 
-/// Runs the simulation with these options, and expects that every check holds and that each of the faults has fired.
+/// Simulates 30 s of faults with these options, and expects that every check holds and that each of the faults has fired.
 fn holds(options: &str, faults: &[&str]) {
-    let run = Command::new(env!("CARGO_BIN_EXE_semel-simulation")).args(["--options", options]).output();
+    let options = format!("duration_ms=30000 mailings=0 {options}");
+    let run = Command::new(env!("CARGO_BIN_EXE_semel-simulation")).args(["--options", &options]).output();
     let run = run.expect("Cargo has built the simulation");
     let report = String::from_utf8_lossy(&run.stdout);
     assert!(run.status.success(), "{report}{}", String::from_utf8_lossy(&run.stderr));
@@ -17,15 +18,18 @@ fn holds(options: &str, faults: &[&str]) {
 
 #[test]
 fn three_nodes_survive_partitions_and_crashes() {
-    holds("seed=1 nodes=3 faults=partition:8,crash:6", &["partition", "crash"]);
+    holds("seed=1 nodes=3 operations=300 checkouts=0 functions=0 faults=partition:8,crash:6", &["partition", "crash"]);
 }
 
 #[test]
 fn five_nodes_survive_partial_partitions() {
-    holds("seed=2 nodes=5 faults=one_way:8,bridge:6", &["one_way", "bridge"]);
+    holds("seed=2 nodes=5 operations=300 checkouts=0 functions=0 faults=one_way:8,bridge:6", &["one_way", "bridge"]);
 }
 
 #[test]
-fn callers_survive_partitions_and_their_own_pauses() {
-    holds("seed=3 nodes=3 faults=partition:8,client_pause:9", &["partition", "client_pause"]);
+fn durable_functions_survive_partitions_and_pauses() {
+    holds(
+        "seed=3 nodes=3 operations=100 functions=3 faults=partition:8,client_pause:9",
+        &["partition", "client_pause"],
+    );
 }
