@@ -78,7 +78,9 @@ def test_steps_and_links_each_have_a_limit_that_holds_the_call_at_once(api: Api)
     call = Call(api, supports=["calls"])
     for claim in [call.step_claim(LINK, None, "retry", link={}), call.step_claim("mail")]:
         records = [claim["record"] | {"key": f"{claim['record']['key']}/{item}"} for item in range(257)]
-        granted = api("batch", items=[{"claim": claim | {"record": record}} for record in records[1:]])["items"]
+        claims = [{"claim": claim | {"record": record}} for record in records[1:]]
+        # A busy debug build can't apply all 256 before a request times out.
+        granted = [item for at in range(0, 256, 16) for item in api("batch", items=claims[at : at + 16])["items"]]
         assert [item["claim"]["answer"] for item in granted] == ["new"] * 256
         assert "at most 256" in api("claim", **claim | {"record": records[0]})["detail"]
     assert api("suspend", **call.owner)["held"] == "code"
