@@ -79,7 +79,9 @@ impl Semel {
         }));
         std::fs::write(&tokens, text).expect("the directory can be written");
         let mut init = Command::new(bin);
-        init.args(["cluster", "init", "--allow-unencrypted", "--no-backup"]).env("SEMEL_TOKEN", OPERATOR);
+        init.args(["cluster", "init", "--allow-unencrypted"]).env("SEMEL_TOKEN", OPERATOR);
+        // As a variable, because a build before 0.8.0 refuses the flag.
+        init.env("SEMEL_NO_BACKUP", "true");
         let nodes: Vec<Node> = (1..=count)
             .map(|id| {
                 let (client, peer, admin) = (free_port(), free_port(), free_port());
