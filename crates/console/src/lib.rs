@@ -192,8 +192,8 @@ impl<C: Calls, O: Observed> Console<C, O> {
     fn admit(&self, request: &Request) -> Result<Session, Refusal> {
         self.guard.check_host(request.uri(), request.headers())?;
         if let Some(session) = self.sessions.find(request.headers()) {
-            let caller = self.auth.judge_again(&session.caller)?;
-            return Ok(Session { caller: Arc::new(caller), ..session });
+            let caller = Arc::new(self.auth.judge_again(&session.caller)?);
+            return Ok(Session { people: self.auth.people(Arc::clone(&caller)), caller, ..session });
         }
         if self.auth.is_open() {
             return self.sessions.begin(Caller::open());

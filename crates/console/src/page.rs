@@ -59,7 +59,7 @@ impl Page {
                 }
                 form method="post" action="/console/sign-out" {
                     (hidden("csrf", &session.csrf))
-                    span.who { (session.caller.actor(None)) }
+                    span.who { (session.people.name(session.caller.actor(None))) }
                     button.quiet { "Sign out" }
                 }
             }

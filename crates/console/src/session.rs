@@ -8,7 +8,7 @@ use hmac::{Hmac, KeyInit, Mac};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use maud::html;
 use parking_lot::Mutex;
-use semel_api::auth::{Caller, Scope};
+use semel_api::auth::{Caller, People, Scope};
 use semel_core::{
     limits,
     refusal::{Code, Refusal},
@@ -28,6 +28,8 @@ use super::{
 #[derive(Clone)]
 pub(super) struct Session {
     pub caller: Arc<Caller>,
+    /// The names under which this user sees actors.
+    pub people: People,
     /// What the forms of its pages carry.
     pub csrf: Arc<str>,
     /// Its cookie, where it has just begun.
@@ -79,7 +81,7 @@ impl Sessions {
         let session = Kept { caller: Arc::clone(&caller), csrf: Arc::clone(&csrf), began: now, used: now };
         kept.insert(Sha256::digest(secret).into(), session);
         let cookie = self.cookie(&URL_SAFE_NO_PAD.encode(secret), limits::CONSOLE_SESSION_S_MAX);
-        Ok(Session { caller, csrf, fresh: Some(cookie.into()) })
+        Ok(Session { caller, people: People::default(), csrf, fresh: Some(cookie.into()) })
     }
 
     fn cookie(&self, value: &str, max_age_s: u64) -> String {
@@ -118,7 +120,8 @@ impl Sessions {
             return None;
         }
         session.used = now;
-        Some(Session { caller: Arc::clone(&session.caller), csrf: Arc::clone(&session.csrf), fresh: None })
+        let (caller, csrf) = (Arc::clone(&session.caller), Arc::clone(&session.csrf));
+        Some(Session { caller, people: People::default(), csrf, fresh: None })
     }
 
     /// Ends the session that a request shows.

@@ -39,6 +39,7 @@ use super::{
     jwks::KeySetError,
     jwt::{self, JwtCallers, Provider, Rules},
     origin,
+    people::{self, People},
     refused::{Denied, Lately, Reason, Refusals, Why},
     remembered::Remembered,
     token::{ID_BYTES, TokenKey, TokenText},
@@ -205,6 +206,15 @@ impl Authenticator {
             Mode::Tokens(tokens) => tokens.current.load_full(),
             Mode::Open | Mode::Closed => Arc::new(TokenFile::parse("", 1).expect("an empty file is valid")),
         }
+    }
+
+    /// The names of actors, as far as this reader may know them.
+    pub fn people(&self, reader: Arc<Caller>) -> People {
+        let Some(log) = self.log.get().cloned() else { return People::default() };
+        People::new(move |id| {
+            let token = log.token(id)?;
+            people::note(&reader, &token, &*log.cipher(token.tenant.as_ref())?)
+        })
     }
 
     /// Whether no credential is needed.

@@ -17,7 +17,7 @@ use super::{
 /// The tenant of an open node's requests that name none.
 pub const OPEN_TENANT: &str = "default";
 /// The actor of an open node's requests that name none.
-const OPEN_ACTOR: &str = "open";
+pub(super) const OPEN_ACTOR: &str = "open";
 
 /// The refusal of a credential that is missing, malformed, unknown, wrong or ended: one text for all.
 pub fn unauthenticated() -> Refusal {

@@ -13,6 +13,9 @@ use super::{
     token::id_text,
 };
 
+/// The actor of a token is this and its id.
+pub(super) const TOKEN_ACTOR_PREFIX: &str = "token:";
+
 /// The sealed part of a token.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct TokenScope {
@@ -61,5 +64,5 @@ impl Caller {
 }
 
 fn actor_of(token: &Token) -> std::sync::Arc<str> {
-    format!("token:{}", id_text(&token.id)).into()
+    format!("{TOKEN_ACTOR_PREFIX}{}", id_text(&token.id)).into()
 }
