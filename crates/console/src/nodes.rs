@@ -1,7 +1,11 @@
 //! The cluster's nodes: role, lag, clock and disk.
 
 use maud::{Html, html};
-use semel_api::{auth::Method, http::admin::Observed, service::Calls};
+use semel_api::{
+    auth::{Caller, Method},
+    http::{admin::Observed, standing},
+    service::Calls,
+};
 use semel_core::{json::Json, refusal::Refusal};
 
 use super::{
@@ -26,8 +30,9 @@ const COLUMNS: [(&str, &str); 9] = [
 ];
 
 /// The status fields shown for this node.
-const FACTS: [(&str, &str); 20] = [
+const FACTS: [(&str, &str); 21] = [
     ("node_id", "Node"),
+    ("release", "Release"),
     ("role", "Role"),
     ("leader_id", "Leader"),
     ("records", "Records"),
@@ -55,16 +60,52 @@ impl<C: Calls, O: Observed> Console<C, O> {
         let status = self.node.status().await;
         page.heading("Nodes");
         page.refresh(10);
+        page.push(health(&session.caller, &status));
         page.push(quarantine(&status));
-        if let Some(Json::Array(members)) = status.member("members") {
-            let rows = members.iter().map(|member| COLUMNS.map(|(name, _)| value(member, name)));
-            page.push(table(COLUMNS.map(|(_, heading)| heading), rows));
+        let cell = |member, name| match name {
+            "state" => {
+                html! { @for word in state(&status, member).split(", ") { (badge(&word.replace(' ', "_"))) " " } }
+            }
+            _ => value(member, name),
+        };
+        let rows = standing::members(&status).iter().map(|member| COLUMNS.map(|(name, _)| cell(member, name)));
+        page.push(table(COLUMNS.map(|(_, heading)| heading), rows));
+        if status.member("role").and_then(Json::as_str) != Some("leader") {
+            page.push(html! { p.hint { "This node is not the leader, so it doesn't know how far the others lag. " code { "semel cluster status" } " asks every node." } });
         }
         page.push(html! {
             h2 { "This node" }
             dl.card { @for (name, heading) in FACTS { (fact(heading, value(&status, name))) } }
         });
         Ok(())
+    }
+}
+
+/// A member's state, as far as this node knows it.
+fn state(status: &Json, member: &Json) -> String {
+    standing::state(member, Some(status).filter(|_| member.member("id") == status.member("node_id")))
+}
+
+/// What is wrong with the cluster, if anything. Why calls fail is no secret, because `/readyz` says it too. The states of
+/// the members are for those who may see the Nodes page.
+pub(super) fn health(caller: &Caller, status: &Json) -> Html {
+    let mut lines = Vec::from_iter(standing::problem(status));
+    if caller.permit(Method::ConsoleNodes).is_ok() {
+        let states =
+            standing::members(status).iter().filter_map(|member| Some((member.member("id")?, state(status, member))));
+        let unwell = states.filter(|(_, state)| !matches!(state.as_str(), "ok" | "reachable" | "unknown" | "failing"));
+        lines.extend(unwell.map(|(id, state)| format!("Node {}: {}.", id.to_text(), state.replace('_', " "))));
+        lines.extend(standing::rollback(status).map(str::to_owned));
+    }
+    let title = if standing::problem(status).is_some() {
+        "This node can't serve requests"
+    } else {
+        "The cluster needs attention"
+    };
+    html! {
+        @if !lines.is_empty() {
+            div.card.refused id="health" role="status" { strong { (title) } @for line in &lines { div.prose { (line) } } }
+        }
     }
 }
 
@@ -91,7 +132,6 @@ fn value(status: &Json, name: &str) -> Html {
         Some(other) => other.to_text(),
     };
     match name {
-        "state" => badge(&text),
         "client" | "disk_id" => prose(&text),
         _ => html! { (units::field(name, &text)) },
     }

@@ -170,6 +170,7 @@ pub(super) fn shown(status: &Status, whole: &Whole) -> Json {
         ("peer_cas", whole.peer_cas.as_ref().map_or(Json::Null, peer_cas)),
         ("encryption_keys", Json::Array(whole.keys.iter().map(key).collect())),
         ("static_tokens", static_tokens),
+        ("release", text(env!("CARGO_PKG_VERSION"))),
         ("store", text(kind)),
         ("disk_bytes", decimal(Some(disk_bytes))),
         ("disk_free_bytes", or_null(room.map(|room| room.free_bytes))),

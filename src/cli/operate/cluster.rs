@@ -45,7 +45,7 @@ pub(crate) enum ClusterCommand {
 
 A backup in a directory must have a file named semel-backup, which shows that its disk is mounted. Without --wait, every node must already be running. Of two concurrent attempts, at most one succeeds.")]
     Init(init::Init),
-    /// Show each node's role, replication lag, disk space and clock offset.
+    /// Show each node's role, replication lag, disk space, clock offset and release.
     #[command(after_help = "Example: semel cluster status --json")]
     Status {
         #[command(flatten)]
@@ -309,7 +309,6 @@ impl ClusterCommand {
                     }
                     members.value("node", node.members().json());
                 }
-                eprintln!("semel: replacing the node; waiting for it to catch up and become a voter");
                 CatchUp::new(which.id, node.as_ref(), connection)?.change("replace", members)
             }
             ClusterCommand::TakeOver { connection } => {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use semel_api::http::standing::{self, members};
 use semel_core::json::Json;
 
 use super::{args::Connection, call::Answer, endpoints, failure::Failure, show};
@@ -87,7 +88,7 @@ impl Standing {
         }
         let headings = [
             "NODE", "ROLE", "STATE", "TERM", "LOG", "LAG", "CLOCK ms", "DISK B", "FREE B", "DISK ID", "CLIENTS",
-            "RTT ms", "ZONE",
+            "RTT ms", "RELEASE", "ZONE",
         ];
         let rows: Vec<Vec<String>> = members(best).iter().map(|member| self.row(member)).collect();
         if show::member(best, "role") == "waiting_for_replace" && rows.is_empty() {
@@ -100,9 +101,7 @@ impl Standing {
             text += &format!("\n{}", show::table(&headings, &rows));
             text += &self.notes();
         }
-        if matches!(best.member("diverged"), Some(Json::Array(nodes)) if !nodes.is_empty()) {
-            text += "\nA disk was rolled back and acknowledged writes are missing. See docs/operations/rolled-back-disk.md\n";
-        }
+        text.extend(standing::rollback(best).map(|note| format!("\n{note}\n")));
         if best.member("in_doubt") == Some(&Json::Bool(true)) {
             text += "\nThe cluster is in quarantine until `semel cluster end-quarantine`.\n";
         }
@@ -120,11 +119,7 @@ impl Standing {
 
     /// Why calls fail, and where the leader should be.
     fn notes(&self) -> String {
-        let problems = self.own.iter().map(|(id, status)| (id, show::member(status, "problem")));
-        let mut notes: Vec<String> = problems
-            .filter(|(_, problem)| !problem.is_empty())
-            .map(|(id, problem)| format!("Calls fail on node {id}: {problem}"))
-            .collect();
+        let mut notes: Vec<String> = self.own.values().filter_map(standing::problem).collect();
         let zones = leader_zones(self.best());
         if !zones.is_empty() {
             let is_pinned = show::member(self.best(), "leader_pinned") == "true";
@@ -141,17 +136,10 @@ impl Standing {
         let said = |path: &str| own.map(|own| show::member(own, path)).filter(|text| !text.is_empty());
         let known = |path: &str| show::member(member, path);
         let either = |path: &str| said(path).unwrap_or_else(|| known(path));
-        let state = match known("state") {
-            state if state.is_empty() && own.is_some() => "ok".to_owned(),
-            state => state,
-        };
-        // It does its part as long as it can, and takes nothing on.
-        let state = if either("disk_is_full") == "true" { format!("{state}, disk full") } else { state };
-        let state = if state == "ok" && said("problem").is_some() { "failing".to_owned() } else { state };
         vec![
             known("id"),
             known("role"),
-            state,
+            standing::state(member, own),
             either("term"),
             either("last_log"),
             known("lag"),
@@ -161,6 +149,7 @@ impl Standing {
             known("disk_id"),
             known("client"),
             known("round_trip_ms"),
+            said("release").unwrap_or_default(),
             either("zone"),
         ]
     }
@@ -170,13 +159,6 @@ impl Standing {
 pub(crate) fn leader_zones(status: &Json) -> Vec<&str> {
     let Some(Json::Array(zones)) = status.member("leader_zones") else { return Vec::new() };
     zones.iter().filter_map(|zone| if let Json::String(zone) = zone { Some(zone.as_str()) } else { None }).collect()
-}
-
-fn members(status: &Json) -> &[Json] {
-    match status.member("members") {
-        Some(Json::Array(members)) => members,
-        _ => &[],
-    }
 }
 
 fn number(value: &Json, name: &str) -> Option<u64> {

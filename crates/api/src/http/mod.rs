@@ -19,6 +19,7 @@ pub mod operations;
 pub mod problem;
 mod read;
 pub mod serve;
+pub mod standing;
 pub(crate) mod syntax;
 mod uploads;
 mod watch;

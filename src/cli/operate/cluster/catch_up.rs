@@ -46,6 +46,14 @@ impl CatchUp {
         waited + RETRY_PAUSE >= Duration::from_millis(self.connection.timeout.into())
     }
 
+    fn is_learner(&self, status: &Json) -> bool {
+        let is_it = |member: &&Json| show::member(member, "id") == self.id.to_string();
+        show::elements(status, "members")
+            .iter()
+            .find(is_it)
+            .is_some_and(|member| show::member(member, "role") == "learner")
+    }
+
     fn wait_until_serving(&self) -> Result<(), Failure> {
         let timeout = Duration::from_millis(self.connection.timeout.into());
         self.joining.wait_until_serving(self.began.unwrap_or_else(Instant::now) + timeout)
@@ -56,11 +64,19 @@ impl CatchUp {
         let (path, request) = (format!("/v1/admin/{verb}"), members.json());
         let (mut watch, mut said) = (Watch::member(&self.node, self.id), String::new());
         let post = || self.node.post(&path, &request, self.connection.timeout.max(limits::CLUSTER_CHANGE_MS));
-        let mut is_checked = false;
+        let (mut is_checked, mut is_announced) = (false, false);
         let answer = loop {
             is_checked = is_checked || self.joining.check()?;
             let asked = Instant::now();
-            match progress::every(POLL, || drop(watch.poll()), post) {
+            // The cluster may still refuse, so only a node that has become a learner is said to be on its way.
+            let poll = || {
+                if watch.poll().is_some_and(|status| self.is_learner(&status))
+                    && !std::mem::replace(&mut is_announced, true)
+                {
+                    progress::note(format!("semel: waiting for node {} to catch up and become a voter", self.id));
+                }
+            };
+            match progress::every(POLL, poll, post) {
                 Err(failure @ Failure::Unavailable { .. }) if !self.is_over(&watch) => {
                     if watch.stalled() >= asked.elapsed() && failure.text() != said {
                         said = failure.text();
