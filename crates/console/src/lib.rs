@@ -91,7 +91,6 @@ pub struct Console<C, O> {
     sessions: Sessions,
     pending: Pending,
     samples: live::Samples,
-    traffic: traffic::Traffic,
     plans: plans::Plans,
     large_jobs: tokio::sync::Semaphore,
     two_person: bool,
@@ -120,7 +119,6 @@ impl<C: Calls, O: Observed> Console<C, O> {
             sessions: Sessions::new(is_encrypted),
             pending: Pending::default(),
             samples: live::Samples::default(),
-            traffic: traffic::Traffic::default(),
             plans: plans::Plans::default(),
             large_jobs: tokio::sync::Semaphore::new(queue::LARGE_JOBS_MAX),
             two_person,
@@ -145,7 +143,6 @@ impl<C: Calls, O: Observed> Console<C, O> {
                 handler!(done, async |this, session, form| this.$method(session, form).await)
             };
         }
-        self.watch_traffic();
         Router::new()
             .route("/console", get(async || to("/console/overview")))
             .route("/console/style.css", get(async || file("text/css; charset=utf-8", include_str!("style.css"))))
@@ -168,7 +165,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
             .route("/console/key", get(page!(key)).post(action!(cancel)))
             .route("/console/investigate", post(action!(reserve)))
             .route("/console/events", get(page!(events)))
-            .route("/console/live", get(handler!(shown, async |it, _, _, page| it.live(page))))
+            .route("/console/live", get(handler!(shown, async |it, who, _, page| it.live(who, page))))
             .route("/console/nodes", get(handler!(shown, async |it, who, _, page| it.nodes(who, page).await)))
             .route("/console/tenants", get(page!(tenants)))
             .layer(axum::middleware::from_fn_with_state(Arc::clone(&self), Self::guarded))

@@ -75,7 +75,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
                 Err(refusal) => page.refusal(&refusal),
             }
         }
-        page.push(self.traffic_chart());
+        page.push(self.traffic_chart(&session.caller));
         Ok(())
     }
 }

@@ -8,7 +8,7 @@ use http::{Request, Response, StatusCode, header};
 use parking_lot::Mutex;
 use semel_api::{
     auth::{Authenticator, Caller, Method},
-    http::admin::Observed,
+    http::admin::{Load, Observed},
     service::{
         Calls, Changes, HashQuery, KeyQuery, Seen, StreamPlace,
         answer::{Outcome, RecordRecovery, *},
@@ -251,6 +251,9 @@ impl Observed for Watched {
     }
     fn metrics(&self) -> String {
         "semel_waiters 2\n".to_owned()
+    }
+    fn load(&self, _: Option<&Tenant>) -> Load {
+        Load::default()
     }
     fn time(&self) -> Time {
         Time(61_000)

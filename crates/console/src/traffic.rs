@@ -1,77 +1,50 @@
 //! The chart of new, replayed and refused claims on this node during the last hour.
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, Weak},
-    time::Duration,
-};
-
 use maud::{Html, html};
-use parking_lot::Mutex;
-use semel_api::{http::admin::Observed, service::Calls};
-use tokio::time::Instant;
+use semel_api::{
+    auth::{Caller, Scope},
+    http::admin::Observed,
+    service::{
+        Calls,
+        traffic::{Claims as Counts, MINUTES as BARS, TENANTS_MAX},
+    },
+};
+use semel_core::id::Tenant;
 
 use super::{Console, units};
 
-const MINUTE: Duration = Duration::from_secs(60);
-/// One bar a minute.
-const BARS: usize = 60;
 const SERIES: [&str; 3] = ["new", "replayed", "refused"];
 /// The chart's own units.
 const BAR_WIDTH: usize = 10;
 const HEIGHT: f64 = 100.0;
 
-/// Claims of each series since the node started.
-type Counts = [u64; 3];
-
-/// The counts at the start of each minute.
-#[derive(Default)]
-pub(super) struct Traffic(Mutex<VecDeque<Counts>>);
-
-fn read(metrics: &str) -> Counts {
-    let mut counts = Counts::default();
-    let claims =
-        metrics.lines().filter(|line| line.starts_with("semel_requests_total{") && line.contains("method=\"Claim\""));
-    for line in claims {
-        let series = ["answer=\"new\"", "answer=\"completed\""].iter().position(|answer| line.contains(answer));
-        counts[series.unwrap_or(2)] += line.rsplit(' ').next().and_then(|count| count.parse().ok()).unwrap_or(0);
-    }
-    counts
+/// The only tenant whose numbers a caller may see. None if it may see those of all.
+pub(super) fn own_tenant(caller: &Caller) -> Option<&Tenant> {
+    if let Scope::Tenant(tenant) = caller.scope() { Some(tenant) } else { None }
 }
 
 impl<C: Calls, O: Observed> Console<C, O> {
-    /// Starts sampling now, so that the console can show how an incident began.
-    pub(super) fn watch_traffic(self: &Arc<Self>) {
-        self.traffic.0.lock().push_back(Counts::default());
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(sample(Arc::downgrade(self)));
-        }
+    pub(super) fn traffic_chart(&self, caller: &Caller) -> Html {
+        chart(&self.seen.traffic.claims(own_tenant(caller)), &self.whose_traffic(caller))
     }
 
-    pub(super) fn traffic_chart(&self) -> Html {
-        let mut samples: Vec<Counts> = self.traffic.0.lock().iter().copied().collect();
-        samples.push(read(&self.node.metrics()));
-        let minute = |pair: &[Counts]| std::array::from_fn(|at| pair[1][at].saturating_sub(pair[0][at]));
-        chart(&samples.windows(2).map(minute).collect::<Vec<Counts>>())
-    }
-}
-
-async fn sample<C: Calls, O: Observed>(console: Weak<Console<C, O>>) {
-    let mut minutes = tokio::time::interval_at(Instant::now() + MINUTE, MINUTE);
-    loop {
-        minutes.tick().await;
-        let Some(console) = console.upgrade() else { return };
-        let counts = read(&console.node.metrics());
-        let mut samples = console.traffic.0.lock();
-        if samples.len() == BARS {
-            samples.pop_front();
+    /// Says whose calls are counted.
+    pub(super) fn whose_traffic(&self, caller: &Caller) -> String {
+        match own_tenant(caller) {
+            None => "These numbers cover all tenants.".to_owned(),
+            Some(tenant) if self.seen.traffic.leaves_out(tenant) => {
+                format!(
+                    "This tenant's calls are not counted, because a node counts at most {} tenants.",
+                    units::count(TENANTS_MAX as u64)
+                )
+            }
+            Some(tenant) => format!("These numbers cover only the tenant {}.", tenant.as_str()),
         }
-        samples.push_back(counts);
     }
 }
 
 /// Stacked bars, the current minute last.
-fn chart(minutes: &[Counts]) -> Html {
+fn chart(minutes: &[Counts], whose: &str) -> Html {
     let peak = minutes.iter().map(|counts| counts.iter().sum::<u64>()).max().unwrap_or(0);
     let totals: Counts = std::array::from_fn(|at| minutes.iter().map(|counts| counts[at]).sum());
     let describe = |counts: &Counts| {
@@ -107,7 +80,7 @@ fn chart(minutes: &[Counts]) -> Html {
                 }
             }
             div.axis { span { "1 hour ago" } span { "30 minutes ago" } span { "now" } }
-            p.hint { "Claims of all tenants. Refused counts held, running, conflicting and expired keys, and errors." }
+            p.hint { (whose) " Refused counts the retries of requests that are held, in progress or too old to replay, reused keys, and errors." }
         }
     }
 }

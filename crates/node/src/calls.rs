@@ -188,26 +188,44 @@ impl NodeCalls {
         }
     }
 
-    fn count<T>(
-        &self,
-        method: impl Into<&'static str>,
-        began: Instant,
-        answer: &Result<T, Refusal>,
-        word: impl FnOnce(&T) -> &'static str,
-    ) {
+    fn count<T>(&self, call: Call<'_>, answer: &Result<T, Refusal>, word: impl FnOnce(&T) -> &'static str) {
         match answer {
             Ok(answer) => {
-                let word = word(answer);
+                let (word, took) = (word(answer), call.began.elapsed());
                 traces::answered(word);
-                self.metrics.answered(method, word, began.elapsed());
+                self.metrics.answered(call.method, word, took);
+                self.service.seen.traffic.count(call.caller, call.method, word, (!call.is_wait).then_some(took));
             }
             // It is counted when it comes again.
             Err(refusal) if goes_alone(refusal) => traces::answered("alone"),
             Err(refusal) => {
                 traces::answered(refusal.code.as_str());
-                self.metrics.refused(method, refusal.code, began.elapsed());
+                self.count_refused(call, refusal.code);
             }
         }
+    }
+
+    fn count_refused(&self, call: Call<'_>, code: Code) {
+        let took = call.began.elapsed();
+        self.metrics.refused(call.method, code, took);
+        self.service.seen.traffic.count(call.caller, call.method, code.as_str(), (!call.is_wait).then_some(took));
+    }
+}
+
+/// A call that is to be counted.
+#[derive(Clone, Copy)]
+struct Call<'a> {
+    caller: &'a Caller,
+    method: &'static str,
+    began: Instant,
+    /// Whether it waits because its caller has asked for that. Its time then says nothing of the node's speed.
+    is_wait: bool,
+}
+
+impl<'a> Call<'a> {
+    fn new(caller: &'a Caller, method: impl Into<&'static str>, began: Instant) -> Self {
+        let method = method.into();
+        Self { caller, method, began, is_wait: matches!(method, "Due" | "Result") }
     }
 }
 
@@ -246,7 +264,7 @@ macro_rules! counted {
                 Ok(()) => Box::pin(self.service.$call(caller, request)).await,
                 Err(refusal) => Err(refusal),
             };
-            self.count($label, began, &answer, |_| "ok");
+            self.count(Call::new(caller, $label, began), &answer, |_| "ok");
             answer
         })*
     };
@@ -261,7 +279,8 @@ impl Calls for NodeCalls {
         };
         pending.answered();
         self.results.claim(answer.as_ref());
-        self.count(Method::Claim, began, &answer, claim_word);
+        let is_wait = answer.as_ref().is_ok_and(|answer| answer.recovery.has_waited);
+        self.count(Call { is_wait, ..Call::new(caller, Method::Claim, began) }, &answer, claim_word);
         answer
     }
 
@@ -269,7 +288,7 @@ impl Calls for NodeCalls {
         let began = Instant::now();
         let shed = |refusal: &Refusal| {
             if !goes_alone(refusal) {
-                self.metrics.refused(Method::Claim, refusal.code, began.elapsed());
+                self.count_refused(Call::new(caller, Method::Claim, began), refusal.code);
             }
             self.results.claim(Err(refusal));
         };
@@ -293,7 +312,7 @@ impl Calls for NodeCalls {
         if answer.is_ok() {
             self.results.report(is_failure);
         }
-        self.count(method, began, &answer, |answer| answer.state.as_str());
+        self.count(Call::new(caller, method, began), &answer, |answer| answer.state.as_str());
         answer
     }
 
@@ -334,7 +353,7 @@ impl Calls for NodeCalls {
                         Err(refusal) if method == Method::Claim => self.results.claim(Err(refusal)),
                         Err(_) => {}
                     }
-                    self.count(method, began, item, |item| match item {
+                    self.count(Call::new(caller, method, began), item, |item| match item {
                         ItemAnswer::Claim(claim) => claim_word(claim),
                         ItemAnswer::Owner(_, owner) => owner.state.as_str(),
                         ItemAnswer::Get(_) => "ok",
@@ -343,7 +362,7 @@ impl Calls for NodeCalls {
             }
             Err(refusal) => {
                 (0..claims).for_each(|_| self.results.claim(Err(refusal)));
-                self.metrics.refused(Method::Batch, refusal.code, began.elapsed());
+                self.count_refused(Call::new(caller, Method::Batch, began), refusal.code);
             }
         }
         answer

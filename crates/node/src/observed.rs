@@ -12,10 +12,19 @@ use http::Response;
 use hyper::body::Incoming;
 use semel_api::{
     auth::{Authenticator, Caller, Method, Scope},
-    http::{Lingering, admin::Observed, client, operations},
+    http::{
+        Lingering,
+        admin::{Load, Observed},
+        client, operations,
+    },
     service::Calls,
 };
-use semel_core::{id::Time, json::Json, limits, refusal::Refusal};
+use semel_core::{
+    id::{Tenant, Time},
+    json::Json,
+    limits,
+    refusal::Refusal,
+};
 use semel_raft::{Consensus, MembershipState, Status, Topology, members_with_other_secrets};
 use semel_records::{
     data::Deed,
@@ -286,8 +295,19 @@ impl Observed for Observing {
         self.calls.metrics.encode()
     }
 
+    fn load(&self, tenant: Option<&Tenant>) -> Load {
+        let (service, records) = (&self.calls.service, self.consensus.records());
+        let Some(tenant) = tenant else {
+            let held = service.held_requests(self.consensus.now()).count as u64;
+            let in_progress = records.read().globals().total.in_progress;
+            return Load { in_progress, held, waiters: Some(service.waiting() as u64) };
+        };
+        let in_progress = records.read().counters(tenant, None).in_progress;
+        Load { in_progress, held: service.held_requests_of(tenant) as u64, waiters: None }
+    }
+
     fn time(&self) -> Time {
-        self.consensus.now()
+        self.consensus.estimated_now()
     }
 
     fn signed_in(&self, caller: &Caller) {

@@ -10,13 +10,24 @@ use axum::{
 };
 use http::{HeaderValue, Response, header};
 use semel_core::{
-    id::Time,
+    id::{Tenant, Time},
     json::Json,
     refusal::{Code, Refusal},
 };
 
 use super::problem;
 use crate::auth::{Authenticator, Caller, origin};
+
+/// What is open at a moment.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Load {
+    /// Records that are in progress.
+    pub in_progress: u64,
+    /// Requests that are held.
+    pub held: u64,
+    /// Claims that wait on this node. They are not counted by tenant.
+    pub waiters: Option<u64>,
+}
 
 /// What the operators' port shows of a node.
 pub trait Observed: Send + Sync + 'static {
@@ -30,7 +41,9 @@ pub trait Observed: Send + Sync + 'static {
     fn admit_to_metrics(&self, request: &Request) -> Result<(), Refusal>;
     /// Every metric, in the text format of Prometheus.
     fn metrics(&self) -> String;
-    /// The records' time, as well as this node knows it.
+    /// What a tenant has open, or all tenants.
+    fn load(&self, tenant: Option<&Tenant>) -> Load;
+    /// Cluster time, as well as this node knows it. It keeps running on a follower that applies nothing.
     fn time(&self) -> Time;
     /// The tenants there are, in order.
     fn tenants(&self) -> Vec<String>;

@@ -51,6 +51,8 @@ pub struct ClaimAnswer {
 /// What a claim's answer says about earlier and enclosing attempts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AnswerRecovery {
+    /// Whether the claim has waited for another attempt, so that its time is no latency. It is not sent.
+    pub has_waited: bool,
     /// The record that answered, if the claim named another.
     pub record: Option<Box<RecordId>>,
     /// The grant belongs to the attempt that the caller runs inside of.

@@ -54,7 +54,10 @@ pub(crate) use admin::audit::plain_event as audit_event;
 pub use admin::audit::sealed_as;
 pub use answer::Changes;
 pub use calls::Calls;
-pub use claim::seen::{Conflict, Seen};
+pub use claim::{
+    seen::{Conflict, Seen},
+    traffic,
+};
 pub use node::Service;
 pub use read::lookup::{HashQuery, KeyQuery};
 pub use replica::log::Log;

@@ -1,7 +1,11 @@
 //! The second stage of a claim: gets its decision. One that changes nothing is answered from the state, and any other is
 //! proposed to the log. A claim may wait here for another owner, or for the steps beside it.
 
-use std::{pin::pin, time::Duration};
+use std::{
+    pin::pin,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use semel_core::{
     id::{Position, Tenant, Time},
@@ -67,6 +71,8 @@ pub(crate) struct Decider<'a, L> {
     pub replica: &'a Replica<L>,
     pub waiters: &'a Waiters,
     pub caller: &'a Caller,
+    /// Whether a claim has waited for another owner, or for the steps beside it.
+    pub has_waited: AtomicBool,
 }
 
 impl<L: Log> Decider<'_, L> {
@@ -140,6 +146,7 @@ impl<L: Log> Decider<'_, L> {
                 return decided;
             }
             delay::announce(STEP_WAIT_MAX)?;
+            self.has_waited.store(true, Ordering::Relaxed);
             sleep(Duration::from_millis(POLL_MS.into())).await;
         }
     }
@@ -276,6 +283,7 @@ impl<L: Log> Decider<'_, L> {
     /// Waits for the record to change, until then at most. Whoever's token ends waits no more, and nobody does where this
     /// node is cut off: no change would be heard of.
     pub(crate) async fn changed(&self, waiter: &mut Waiter<'_>, until: Instant) -> Result<(), Refusal> {
+        self.has_waited.store(true, Ordering::Relaxed);
         loop {
             let look_at = until.min(Instant::now() + Duration::from_millis(limits::STREAM_JUDGED_MS));
             let has_changed = tokio::time::timeout_at(look_at, waiter.changed()).await.is_ok();

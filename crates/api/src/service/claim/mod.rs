@@ -13,6 +13,7 @@ pub(super) mod prepare;
 mod replays;
 mod reply;
 pub(super) mod seen;
+pub mod traffic;
 pub(super) mod waiters;
 
 use std::{sync::Arc, time::Duration};
@@ -102,7 +103,11 @@ impl<L: Log> Claims<L> {
         let wait_until = (request.wait_ms > 0).then(|| until(policy().wait_ms_max));
         let attempt_id = claim.attempt_id();
         let decided = decider.decide(request, &target, claim, wait_until).await;
-        self.reply(caller, request, &target, attempt_id, decided).await
+        let mut answer = self.reply(caller, request, &target, attempt_id, decided).await;
+        if let Ok(answer) = &mut answer {
+            answer.recovery.has_waited = decider.has_waited.into_inner();
+        }
+        answer
     }
 
     pub(crate) fn prepare<'a>(
@@ -115,7 +120,7 @@ impl<L: Log> Claims<L> {
     }
 
     pub(crate) fn decider<'a>(&'a self, caller: &'a Caller) -> Decider<'a, L> {
-        Decider { replica: &self.replica, waiters: &self.waiters, caller }
+        Decider { replica: &self.replica, waiters: &self.waiters, caller, has_waited: false.into() }
     }
 
     pub(crate) fn reply<'a>(

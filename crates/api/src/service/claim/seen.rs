@@ -15,7 +15,7 @@ use semel_core::{
     limits,
 };
 
-use super::guessable::GuessableKeys;
+use super::{guessable::GuessableKeys, traffic::Traffic};
 
 /// A claim with another request under a key that is taken.
 #[derive(Clone)]
@@ -35,6 +35,8 @@ pub struct Seen {
     conflicts: Mutex<VecDeque<Conflict>>,
     quarantined: AtomicU64,
     pub(crate) guessable: GuessableKeys,
+    /// The calls that this node has answered.
+    pub traffic: Traffic,
 }
 
 impl Seen {
@@ -60,6 +62,7 @@ impl Seen {
     /// A tenant is closed: nothing of it is remembered.
     pub fn forget(&self, tenant: &semel_core::id::Tenant) {
         self.guessable.forget(tenant);
+        self.traffic.forget(tenant);
         self.blocked.lock().retain(|record, _| record.tenant != *tenant);
         self.conflicts.lock().retain(|conflict| conflict.record.tenant != *tenant);
     }
