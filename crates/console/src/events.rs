@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use maud::{Html, html};
 use semel_api::{
-    auth::{Caller, Method},
+    auth::{Caller, Method, People},
     http::admin::Observed,
     service::{
         Calls, Conflict, HashQuery,
@@ -50,7 +50,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
             let mut seen = self.seen.conflicts(tenant);
             seen.retain(|conflict| session.caller.allows(&conflict.record.operation));
             seen.truncate(rows as usize);
-            page.push(conflicts(&seen));
+            page.push(conflicts(&seen, &session.people));
         }
         let wanted = |event: &&AuditEvent| event.seq < end && (only.is_empty() || event.kind.as_str() == only);
         let hashes = answer.events.iter().filter(wanted).filter_map(|event| event.record).collect();
@@ -58,7 +58,8 @@ impl<C: Calls, O: Observed> Console<C, O> {
             Some(tenant) => self.links(&session.caller, HashQuery { tenant, hashes }).await?,
             None => BTreeMap::new(),
         };
-        let events: Vec<_> = answer.events.iter().rev().filter(wanted).map(|event| audit_row(event, &links)).collect();
+        let events: Vec<_> =
+            answer.events.iter().rev().filter(wanted).map(|event| audit_row(event, &links, &session.people)).collect();
         let older = form.link("/console/events", &["tenant", "kind"], &[("before", &from.to_string())]);
         page.push(html! {
             h2 { "Audit log" }
@@ -70,7 +71,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
             @if events.is_empty() {
                 p.empty { "No matching events on this page." }
             } @else {
-                (table(["No.", "Time", "Event", "Actor", "Request", "Details"], events))
+                (table(["No.", "Time", "Event", "By", "Request", "Details"], events))
             }
             @if from > 1 { p { a rel="next" href=(older) { "Older events" } } }
         });
@@ -117,9 +118,9 @@ fn guessable(counts: &[(Option<Operation>, u64)]) -> Html {
     }
 }
 
-fn conflicts(seen: &[Conflict]) -> Html {
+fn conflicts(seen: &[Conflict], people: &People) -> Html {
     let rows = seen.iter().map(|Conflict { record, at, actor }| {
-        [timestamp(*at), key_link(record), operation(&record.operation), prose(actor)]
+        [timestamp(*at), key_link(record), operation(&record.operation), prose(&people.name(actor))]
     });
     html! {
         h2 { "Conflicts" }
@@ -127,18 +128,18 @@ fn conflicts(seen: &[Conflict]) -> Html {
             p.empty { "None since this node started." }
         } @else {
             p.hint { "Keys that were reused with a different request, as seen by this node." }
-            (table(["Time", "Key", "Operation", "Actor"], rows))
+            (table(["Time", "Key", "Operation", "By"], rows))
         }
     }
 }
 
-fn audit_row(event: &AuditEvent, links: &BTreeMap<KeyedHash, Html>) -> [Html; 6] {
+fn audit_row(event: &AuditEvent, links: &BTreeMap<KeyedHash, Html>, people: &People) -> [Html; 6] {
     [
         html! { (event.seq) },
         timestamp(event.at),
         html! { (event.kind.as_str()) },
-        html! { div.actor { (event.actor.as_deref().unwrap_or_default()) } },
+        html! { @if let Some(actor) = &event.actor { div.actor title=(actor) { (people.name(actor)) } } },
         html! { @if let Some(hash) = event.record { @if let Some(link) = links.get(&hash) { (link) } @else { code { (hash) } } } },
-        prose(event.detail.as_deref().unwrap_or_default()),
+        prose(&people.named_in(event.detail.as_deref().unwrap_or_default())),
     ]
 }

@@ -1,4 +1,4 @@
-//! The first page: the requests that need a person, by reason, operation and age, and what this node has answered lately.
+//! The first page: how the cluster is doing, the held requests by reason, operation and age, and what this node has answered lately.
 
 use std::collections::BTreeMap;
 
@@ -17,9 +17,10 @@ use super::{
     Console,
     form::Form,
     html::relative,
+    nodes,
     page::Page,
     queue,
-    requests::{Open, Queue},
+    requests::{COUNTED_MAX, OTHERS_READ_MAX, Open, Queue},
     session::Session,
     units,
 };
@@ -64,13 +65,18 @@ impl Tally {
 impl<C: Calls, O: Observed> Console<C, O> {
     pub(super) async fn overview(&self, session: &Session, form: &Form, page: &mut Page) -> Result<(), Refusal> {
         page.heading("Overview");
-        if session.caller.permit(Method::List).is_ok() {
-            page.push(super::nodes::quarantine(&self.node.status().await));
+        let may_list = session.caller.permit(Method::List).is_ok();
+        let queue = if may_list { Some(self.open_requests(session, form, None).await) } else { None };
+        // Asked second, because a cluster that has just failed keeps the queue waiting until the node knows why.
+        let status = self.node.status().await;
+        page.push(nodes::health(&session.caller, &status));
+        if let Some(queue) = queue {
+            page.push(nodes::quarantine(&status));
             let tenants =
                 if *session.caller.scope() == semel_api::auth::Scope::Open { self.node.tenants() } else { Vec::new() };
             page.push(tenant_choice(form, &tenants));
             // The chart matters most when the cluster can't answer.
-            match self.open_requests(session, form).await {
+            match queue {
                 Ok(queue) => page.push(held(session, form, &queue, self.node.time())),
                 Err(refusal) => page.refusal(&refusal),
             }
@@ -94,10 +100,10 @@ fn tenant_choice(form: &Form, tenants: &[String]) -> Html {
     }
 }
 
-/// How many requests need a person, and links to the others that keep the named filters.
+/// How many requests are held, and links to the others that keep the named filters.
 pub(super) fn counts(form: &Form, filters: &[&str], open: &Queue) -> Html {
-    let others = open.requests.len() - open.held - open.waiting;
-    let awaits_retry = open.requests.iter().any(|(_, one)| one.awaits_retry);
+    let (others, awaits_retry) = (open.finishing, open.awaits_retry);
+    let after_held = form.link("/console/queue", filters, &[("skip", &open.held.to_string())]);
     html! {
         p {
             strong id="total" {
@@ -105,11 +111,11 @@ pub(super) fn counts(form: &Form, filters: &[&str], open: &Queue) -> Html {
                     Some(0) => "No",
                     total => (queue::total(total.unwrap_or(open.held), total.is_some())),
                 }
-                @if open.held <= 1 { " request needs a person" } @else { " requests need a person" }
+                @if open.held <= 1 { " request is held" } @else { " requests are held" }
             }
             @if others > 0 {
-                a href=(form.link("/console/queue", filters, &[("skip", &open.held.to_string())])) {
-                    (queue::total(others, open.is_whole))
+                a href=(after_held) {
+                    (queue::total(others, open.has_all_finishing))
                     @match (others, awaits_retry) {
                         (1, false) => " is finishing by itself",
                         (_, false) => " are finishing by themselves",
@@ -125,16 +131,37 @@ pub(super) fn counts(form: &Form, filters: &[&str], open: &Queue) -> Html {
                     @if open.waiting == 1 { " waits for an outcome" } @else { " wait for an outcome" }
                 }
             }
+            @if open.has_all_held && !open.has_all_waiting && others + open.waiting == 0 {
+                a href=(after_held) { "Count the requests that finish by themselves" }
+            }
+        }
+    }
+}
+
+/// Says which limit has cut the counts or the list short, if one has.
+pub(super) fn limits(open: &Queue) -> Html {
+    html! {
+        @if !open.has_all_held {
+            p.notice id="limit" {
+                "This page covers only the oldest held requests. It reads at most " (units::count(COUNTED_MAX as u64))
+                " of them, for at most " (queue::COUNT_TIME_MAX.as_secs()) " seconds. "
+                "With a token for all operations, the queue lists every one unless it is filtered by more than the operation."
+            }
+        } @else if !open.has_all_waiting {
+            p.hint id="limit" {
+                "Every held request is counted. To count the others, a page reads about "
+                (units::count(OTHERS_READ_MAX as u64)) " open records, so there may be more of those."
+            }
         }
     }
 }
 
 fn held(session: &Session, form: &Form, open: &Queue, now: Time) -> Html {
     if open.held == 0 {
-        return html! { div.card.headline { (counts(form, &["tenant"], open)) } };
+        return html! { div.card.headline { (counts(form, &["tenant"], open)) } (limits(open)) };
     }
     let mut tally = Tally::default();
-    open.requests[..open.held].iter().for_each(|request| tally.add(request, now));
+    open.held_requests.iter().for_each(|request| tally.add(request, now));
     let link = |path: &str, filters: &[(&str, &str)]| form.link(path, &["tenant"], filters);
     let largest = |field: &str, counts: &BTreeMap<String, usize>| {
         let mut counts: Vec<_> = counts.iter().collect();
@@ -163,6 +190,7 @@ fn held(session: &Session, form: &Form, open: &Queue, now: Time) -> Html {
                 a.button.quiet href=(link("/console/settle", &[])) { "Settle from a file" }
             }
         }
+        (limits(open))
         div.plots {
             (breakdown("reason", largest("reason", &tally.reasons), tally.total))
             (breakdown("operation", largest("operation", &tally.operations), tally.total))

@@ -1,12 +1,15 @@
 //! Groups records by request, so that a request, its steps and its inner calls count once and share a row.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use semel_api::{
     auth::Caller,
     http::admin::Observed,
     service::{
-        Calls,
+        Calls, QueueQuery,
         answer::Record,
         describe::{DescribeRequest, Detail, entry::Status, view::View},
         identity::users::is_form_of,
@@ -16,32 +19,31 @@ use semel_api::{
 };
 use semel_core::{
     id::{RecordId, Time},
-    json::Json,
     refusal::{Code, Refusal},
 };
 
 use super::{Console, form::Form, queue, session::Session};
 
 /// The most requests that a page counts.
-const COUNTED_MAX: usize = 100_000;
+pub(super) const COUNTED_MAX: usize = 100_000;
 /// The most other open records that a page reads beyond those that it skips. It only counts most of them.
-const OTHERS_READ_MAX: usize = 2000;
+pub(super) const OTHERS_READ_MAX: usize = 2000;
 
 /// The request that a record is, or is a step of. A step stands alone if its request is gone or hidden from the user.
 pub(super) fn request_id(record: &Record) -> &RecordId {
     record.recovery.step_of.as_ref().filter(|_| record.recovery.step_count > Some(0)).unwrap_or(&record.id)
 }
 
-/// The row that a record belongs to: that of its request, or of the outermost call that waits for that.
-pub(super) fn row_id(record: &Record) -> &RecordId {
+/// The row of the queue that a record belongs to: that of its request, or of the outermost call that waits for that.
+fn row_id(record: &Record) -> &RecordId {
     record.recovery.outer_call.as_ref().unwrap_or_else(|| request_id(record))
 }
 
 /// A request that is indeterminate, or has a step that is.
 pub(super) struct Open {
-    pub needs_person: bool,
+    needs_person: bool,
     /// Only its caller can finish it.
-    pub awaits_retry: bool,
+    awaits_retry: bool,
     /// It waits for an outcome, as do all its open steps.
     is_waiting: bool,
     /// The time and the reason are a held step's, if there is one.
@@ -53,27 +55,47 @@ pub(super) struct Open {
     place: usize,
 }
 
-/// The open requests that pass the filters: first those that need a person, last those that wait for an outcome, and each
-/// part oldest first.
+/// The open requests that pass the filters: first the held ones, last those that wait for an outcome, and each part
+/// oldest first.
 pub(super) struct Queue {
-    pub requests: Vec<(RecordId, Open)>,
-    /// How many of them need a person.
+    /// The page that was asked for.
+    pub page: Vec<RecordId>,
+    /// The held requests, if no page was asked for.
+    pub held_requests: Vec<(RecordId, Open)>,
+    /// How many held requests the pages have.
     pub held: usize,
-    /// How many requests do, also beyond those. None if that is unknown, because the filters leave too many.
+    /// Whether those are all.
+    pub has_all_held: bool,
+    /// How many there are, also beyond those. None if that is unknown, because the filters leave too many.
     pub held_total: Option<usize>,
-    /// How many of them wait for an outcome.
+    /// How many requests are neither held nor wait.
+    pub finishing: usize,
+    /// Whether all of those were counted.
+    pub has_all_finishing: bool,
+    /// Whether one of them awaits a retry.
+    pub awaits_retry: bool,
+    /// How many wait for an outcome.
     pub waiting: usize,
-    /// Whether all were counted that neither need a person nor wait.
-    pub is_whole: bool,
-    /// Whether all that wait were counted.
+    /// Whether all of those were counted.
     pub has_all_waiting: bool,
 }
 
+impl Queue {
+    /// How many requests were counted.
+    pub(super) fn len(&self) -> usize {
+        self.held + self.finishing + self.waiting
+    }
+}
+
 impl<C: Calls, O: Observed> Console<C, O> {
-    pub(super) async fn open_requests(&self, session: &Session, form: &Form) -> Result<Queue, Refusal> {
+    /// A page of the queue, or else all its held requests.
+    pub(super) async fn open_requests(
+        &self,
+        session: &Session,
+        form: &Form,
+        page: Option<Range<usize>>,
+    ) -> Result<Queue, Refusal> {
         let (selection, filters) = (queue::selection(form)?, Self::held_request(session, form)?);
-        // The store doesn't select a step by the operation or principal of its request.
-        let all = ListRequest { operation: None, principal: None, ..filters.clone() };
         let mut found: BTreeMap<RecordId, Open> = BTreeMap::new();
         let (now, mut with_held_items) = (self.node.time(), BTreeSet::new());
         let mut take = |record: Record| {
@@ -106,35 +128,51 @@ impl<C: Calls, O: Observed> Console<C, O> {
             }
             found.len() < COUNTED_MAX
         };
-        let (caller, held) = (&*session.caller, ListRequest { state: None, needs_person: true, ..all.clone() });
-        let has_all_held = self.scan(caller, held.clone(), queue::COUNT_TIME_MAX, &mut take).await?;
-        // The store lists the records that wait for an outcome last.
-        let (mut left, mut ends_waiting) = (OTHERS_READ_MAX.saturating_add(form.number("skip")?.unwrap_or(0)), false);
-        let take_other = |record: Record| {
-            ends_waiting = Status::of(&record, now) == Status::Waiting;
-            left -= usize::from(!record.recovery.triage.needs_person());
-            take(record) && left > 0
-        };
-        let has_all_waiting = has_all_held && self.scan(caller, all, queue::COUNT_TIME_MAX, take_other).await?;
-        // In a quarantine, the attempts that the restore has cut off come after those that wait.
-        let is_in_quarantine = self.node.status().await.member("in_doubt") == Some(&Json::Bool(true));
-        let is_whole = has_all_waiting || (ends_waiting && !is_in_quarantine);
+        // The node's index of held requests knows their operations. Any other filter needs their records.
         let is_filtered =
-            queue::FILTERS[1..].iter().chain(&["older_than_ms", "step_of"]).any(|it| form.given(it).is_some());
-        let counted = match has_all_held || is_filtered {
+            |names: &[&str]| names.iter().chain(&["older_than_ms", "step"]).any(|it| form.given(it).is_some());
+        let caller = &*session.caller;
+        let indexed = page.clone().filter(|_| caller.allows_every_operation() && !is_filtered(&queue::FILTERS[2..]));
+        // The store doesn't select a step by the operation or principal of its request.
+        let held = ListRequest { state: None, needs_person: true, operation: None, principal: None, ..filters.clone() };
+        let has_all_held =
+            indexed.is_some() || self.scan(caller, held.clone(), queue::COUNT_TIME_MAX, &mut take).await?;
+        let page = page.unwrap_or_default();
+        let page_size = u32::try_from(OTHERS_READ_MAX + page.start.min(COUNTED_MAX)).expect("both limits are small");
+        let query = QueueQuery { filters: ListRequest { page_size, ..filters.clone() }, page: indexed };
+        let mut answer = if has_all_held { self.calls.queue(caller, query).await? } else { Default::default() };
+        // In a quarantine, the attempts that the restore has cut off come after those that wait.
+        let ends_waiting =
+            !answer.is_in_quarantine && answer.others.last().is_some_and(|it| Status::of(it, now) == Status::Waiting);
+        let has_all_waiting = answer.others.into_iter().all(take) && answer.has_all_others;
+        let counted = match has_all_held || is_filtered(&queue::FILTERS[1..]) {
             true => None,
             false => self.calls.list(caller, ListRequest { page_size: 1, ..held }).await?.held_requests,
         };
         // Held items have rows of their own, so their call only waits.
+        with_held_items.append(&mut answer.with_held_items);
         for (id, open) in &mut found {
             open.is_waiting |= !open.needs_person && with_held_items.contains(id);
         }
         let mut requests: Vec<_> = found.into_iter().filter(|(_, open)| open.is_selected).collect();
         requests.sort_by_key(|(_, open)| (!open.needs_person, open.is_waiting, open.since, open.place));
-        let held = requests.partition_point(|(_, open)| open.needs_person);
-        let waiting = requests.iter().filter(|(_, open)| open.is_waiting).count();
-        let held_total = has_all_held.then_some(held).or(counted.and_then(|count| count.try_into().ok()));
-        Ok(Queue { requests, held, held_total, waiting, is_whole, has_all_waiting })
+        let rest =
+            requests.iter().take(page.end.saturating_sub(answer.held)).skip(page.start.saturating_sub(answer.held));
+        answer.page.extend(rest.map(|(id, _)| id.clone()));
+        let others = requests.split_off(requests.partition_point(|(_, open)| open.needs_person));
+        let (held, waiting) = (answer.held + requests.len(), others.iter().filter(|(_, open)| open.is_waiting).count());
+        Ok(Queue {
+            page: answer.page,
+            held_requests: requests,
+            held,
+            has_all_held,
+            held_total: has_all_held.then_some(held).or(counted.and_then(|count| count.try_into().ok())),
+            finishing: others.len() - waiting,
+            has_all_finishing: has_all_waiting || ends_waiting,
+            awaits_retry: others.iter().any(|(_, open)| open.awaits_retry),
+            waiting,
+            has_all_waiting,
+        })
     }
 
     /// A record with its steps. None if it is absent.

@@ -1,15 +1,15 @@
 //! Finds records. An exact key or label is looked up directly, and a part of one needs a bounded scan.
 
-use std::time::Duration;
+use std::{cmp::Reverse, time::Duration};
 
 use semel_api::{
     auth::Caller,
     service::{
-        Calls, KeyQuery,
+        Calls, KeyQuery, NewestAnswer,
         answer::Record,
         describe::entry::own_labels,
         identity::users::looks_hashed,
-        read::search::{FIND_BYTES_MAX, FindRequest},
+        read::search::{FIND_BYTES_MAX, FOUND_MAX, FindRequest},
         request::{GetRequest, ListRequest},
     },
 };
@@ -29,8 +29,14 @@ const SCAN_CALLS_MAX: usize = 50;
 const SCAN_TIME_MAX: Duration = Duration::from_millis(500);
 const ROWS: usize = limits::CONSOLE_PAGE_ROWS as usize;
 
-/// The values of the `state` filter.
-pub(super) const STATES: [&str; 5] = ["indeterminate", "abandoned", "in_progress", "completed", "expired"];
+/// The values of the `state` filter, which are the API's, each with the states of the rows that it selects.
+pub(super) const STATES: [(&str, &str); 5] = [
+    ("indeterminate", "held, waiting or finishing"),
+    ("abandoned", "held, from an earlier release"),
+    ("in_progress", "in progress"),
+    ("completed", "completed or refused"),
+    ("expired", "finished, result no longer stored"),
+];
 
 /// The filters of a list page.
 pub(super) struct Search {
@@ -45,7 +51,13 @@ pub(super) struct Search {
 /// One page of results.
 #[derive(Default)]
 pub(super) struct Results {
-    /// Exact matches come first.
+    /// The requests of a list without a search text, newest first.
+    pub newest: Vec<RecordId>,
+    /// Whether that order holds only within each part of a long list.
+    pub is_in_parts: bool,
+    /// Whether the index may have more exact matches than it has returned.
+    pub has_more_exact: bool,
+    /// The matches of a search. Exact ones come first, and then the newest.
     pub records: Vec<Record>,
     /// Exact matches that were released or resolved as `no_effect`, and have only a history.
     pub free: Vec<RecordId>,
@@ -55,8 +67,11 @@ pub(super) struct Results {
 
 impl Search {
     pub(super) fn parse(form: &Form, tenant: Option<Tenant>, state: &str) -> Result<Self, Refusal> {
-        if !state.is_empty() && !STATES.contains(&state) {
-            return Err(Refusal::invalid(format!("state must be one of {}", STATES.join(", "))));
+        if !state.is_empty() && STATES.iter().all(|(known, _)| *known != state) {
+            return Err(Refusal::invalid(format!(
+                "state must be one of {}",
+                STATES.map(|(known, _)| known).join(", ")
+            )));
         }
         // An Idempotency-Key header is often pasted with its quotes.
         let text = form.text("q").trim();
@@ -81,9 +96,19 @@ impl Search {
         Ok(Self { list, only_abandoned, key: Key::parse(text).ok(), text: text.to_owned(), phrase: normalized(text) })
     }
 
+    /// Whether it has a filter that only [`Self::run`] applies.
+    pub(super) fn reads_records(&self) -> bool {
+        self.only_abandoned || !self.text.is_empty()
+    }
+
+    pub(super) async fn newest(&self, calls: &impl Calls, caller: &Caller) -> Result<Results, Refusal> {
+        let NewestAnswer { requests, cursor, is_in_parts } = calls.newest(caller, self.list.clone()).await?;
+        Ok(Results { newest: requests, cursor, is_in_parts, ..Results::default() })
+    }
+
     pub(super) async fn run(&self, calls: &impl Calls, caller: &Caller, now: Time) -> Result<Results, Refusal> {
         let (mut exact, indexed) = (self.exact(calls, caller).await?, self.indexed(calls, caller).await?);
-        let mut results = Results::default();
+        let mut results = Results { has_more_exact: indexed.len() >= FOUND_MAX, ..Results::default() };
         if self.list.cursor.is_none() {
             for id in &exact {
                 match calls.get(caller, GetRequest { record: id.clone().into(), with_outcome: false }).await {
@@ -107,7 +132,9 @@ impl Search {
         }
         let (mut scanned, cursor) = self.scan(calls, caller, &exact, if is_found { 1 } else { SCAN_CALLS_MAX }).await?;
         // An exact key under a principal that the user did not name is found only by the scan.
-        scanned.sort_by_key(|record| Some(&record.id.key) != self.key.as_ref());
+        scanned.sort_by_key(|record| {
+            (Some(&record.id.key) != self.key.as_ref(), Reverse(record.completed_at.unwrap_or(record.since)))
+        });
         results.records.extend(scanned);
         Ok(Results { cursor, ..results })
     }
@@ -182,12 +209,14 @@ impl Search {
     /// Applies the filters that the list call does not have.
     fn matches(&self, record: &Record) -> bool {
         let occurs = |text: &str| normalized(text).contains(&self.phrase);
-        // A step's key and a hashed principal are random text, so a part of one would match by chance.
+        // The key of a step or an item and a hashed principal are random text, so a part of one would match by chance.
         let is_in = |text: &str, is_random: bool| if is_random { text == self.text } else { occurs(text) };
         let (key, principal) = (record.id.key.as_str(), record.id.principal.as_str());
+        // A step shares its principal with its request, which would be listed again on the step's page.
+        let is_part = record.recovery.step_count.is_some() || record.recovery.step_of.is_some();
         let has_text = self.text.is_empty()
-            || is_in(key, record.recovery.step_count.is_some())
-            || is_in(principal, looks_hashed(principal))
+            || is_in(key, is_part)
+            || (!is_part && is_in(principal, looks_hashed(principal)))
             || record.labels.as_map().iter().any(|(name, value)| occurs(&format!("{name} {value}")))
             || is_in(&record.downstream_key, true);
         has_text && (!self.only_abandoned || is_abandoned(record))

@@ -10,7 +10,7 @@ use semel_api::{
     auth::{Authenticator, Caller, Method},
     http::admin::{Load, Observed},
     service::{
-        Calls, Changes, HashQuery, KeyQuery, Seen, StreamPlace,
+        Calls, Changes, HashQuery, KeyQuery, NewestAnswer, QueueAnswer, QueueQuery, Seen, StreamPlace,
         answer::{Outcome, RecordRecovery, *},
         cancel::key_status::{KeyRequest, StatusAnswer},
         describe::{DescribeAnswer, DescribeRequest, Detail, entry::Entry, view::View},
@@ -168,6 +168,12 @@ impl Calls for Fake {
             gap_start: None,
             held_requests: None,
         })
+    }
+    async fn newest(&self, _: &Caller, _: ListRequest) -> Result<NewestAnswer, Refusal> {
+        Ok(NewestAnswer { requests: vec![record(false).id], ..NewestAnswer::default() })
+    }
+    async fn queue(&self, _: &Caller, _: QueueQuery) -> Result<QueueAnswer, Refusal> {
+        Ok(QueueAnswer { held: 1, page: vec![record(false).id], has_all_others: true, ..QueueAnswer::default() })
     }
     async fn find(&self, _: &Caller, request: FindRequest) -> Result<ListAnswer, Refusal> {
         let mut found = record(false);
@@ -557,7 +563,7 @@ async fn a_search_is_bounded_and_says_when_it_is_incomplete() {
     let get = async |query: &str| browser.get(&format!("/console/records?{query}"), &cookie).await;
     let (_, page) = get("q=missing&operation=endless").await;
     assert!(page.contains("No match so far") && page.contains("q=missing&amp;operation=endless&amp;cursor=more"));
-    assert!(get("q=missing").await.1.contains("No records found"));
+    assert!(get("q=missing").await.1.contains("No request was found"));
     for bad in ["state=done", "older_than_ms=-1", "principal=%00", &format!("q={}", "x".repeat(513))] {
         assert_eq!(get(bad).await.0, StatusCode::BAD_REQUEST, "{bad}");
     }

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use semel_api::{
     auth::{Caller, Method, RequestRates},
     service::{
-        Calls, Changes, HashQuery, KeyQuery, Log, Service, StreamPlace,
+        Calls, Changes, HashQuery, KeyQuery, Log, NewestAnswer, QueueAnswer, QueueQuery, Service, StreamPlace,
         answer::{OpenKeysAnswer, *},
         cancel::key_status::{KeyRequest, StatusAnswer},
         describe::{DescribeAnswer, DescribeRequest},
@@ -372,6 +372,8 @@ impl Calls for NodeCalls {
         admit:
         get(GetRequest) -> Record, Method::Get;
         list(ListRequest) -> ListAnswer, Method::List;
+        newest(ListRequest) -> NewestAnswer, Method::List;
+        queue(QueueQuery) -> QueueAnswer, Method::List;
         find_key(KeyQuery) -> Vec<RecordId>, Method::List;
         find_hashes(HashQuery) -> Vec<(KeyedHash, RecordId)>, Method::List;
         describe(DescribeRequest) -> DescribeAnswer, "Describe";

@@ -56,12 +56,13 @@ pub(crate) fn name_of(record: &Json, field: &str) -> RecordName {
 /// The member that names a record's row. A step stands alone if its request is gone or hidden from the token, and so does
 /// an item.
 fn row_field(record: &Json) -> &'static str {
+    if record.member("outer_call").is_some() { "outer_call" } else { request_field(record) }
+}
+
+/// The same where an inner call has a row of its own.
+fn request_field(record: &Json) -> &'static str {
     let is_listed = record.member("step_of").is_some() && !matches!(member(record, "step_count").as_str(), "" | "0");
-    match record.member("outer_call") {
-        Some(_) => "outer_call",
-        None if is_listed => "step_of",
-        None => "record",
-    }
+    if is_listed { "step_of" } else { "record" }
 }
 
 /// Whether a record is an item of a step, and the token may see its call.
@@ -92,8 +93,17 @@ impl Table {
         records: impl IntoIterator<Item = &'a Json>,
         is_own_row: bool,
     ) -> Result<(), Failure> {
-        let names =
-            records.into_iter().filter_map(|one| one.member(if is_own_row { "record" } else { row_field(one) }));
+        let field = |record| if is_own_row { "record" } else { row_field(record) };
+        self.add_named(node, records.into_iter().filter_map(|one| one.member(field(one))))
+    }
+
+    /// Adds the rows of a search's matches. One inside another call has its own, because the outer call's commands are
+    /// about other orders too.
+    pub(crate) fn add_found(&mut self, node: &Node, records: &[Json]) -> Result<(), Failure> {
+        self.add_named(node, records.iter().filter_map(|one| one.member(request_field(one))))
+    }
+
+    fn add_named<'a>(&mut self, node: &Node, names: impl Iterator<Item = &'a Json>) -> Result<(), Failure> {
         let names: Vec<_> = names.filter(|name| self.seen.insert(name.to_text())).cloned().collect();
         self.views.extend(view::all(node, &names)?);
         Ok(())

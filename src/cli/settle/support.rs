@@ -46,7 +46,7 @@ impl Find {
     /// Prints the requests of these records, and the commands for the one that needs a person.
     fn print(&self, node: &Node, records: &[Json], is_whole: bool) -> Result<(), Failure> {
         let mut table = Table::default();
-        table.add(node, records, false)?;
+        table.add_found(node, records)?;
         table.print();
         let is_held =
             |view: &&Json| show::member(view, "group") == "held" || show::member(view, "status") == "items_held";

@@ -16,6 +16,8 @@ use super::{
     },
     read::{
         lookup::{HashQuery, KeyQuery},
+        newest::NewestAnswer,
+        queue::{QueueAnswer, QueueQuery},
         search::FindRequest,
     },
     reconcile::steer::SteerRequest,
@@ -58,6 +60,14 @@ pub trait Calls: Send + Sync + 'static {
     ) -> impl Future<Output = Result<BatchAnswer, Refusal>> + Send;
     /// A page of a listing.
     fn list(&self, caller: &Caller, request: ListRequest) -> impl Future<Output = Result<ListAnswer, Refusal>> + Send;
+    /// A page of the console's list of requests, which has each once, newest first.
+    fn newest(
+        &self,
+        caller: &Caller,
+        filters: ListRequest,
+    ) -> impl Future<Output = Result<NewestAnswer, Refusal>> + Send;
+    /// The console's queue.
+    fn queue(&self, caller: &Caller, query: QueueQuery) -> impl Future<Output = Result<QueueAnswer, Refusal>> + Send;
     /// The records with exactly this key, including freed ones that still have a history. This is a shortcut for the
     /// console's search, which also scans.
     fn find_key(&self, caller: &Caller, query: KeyQuery)

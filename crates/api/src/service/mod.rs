@@ -14,7 +14,7 @@
 //!
 //! | Family | Calls |
 //! | --- | --- |
-//! | `read` | `get`, `history`, `list`, `find`, `watch`, `open_keys` |
+//! | `read` | `get`, `history`, `list`, `find`, `watch`, `open_keys`, and the console's lists |
 //! | `describe` | `describe`: what people are shown of a request |
 //! | `claim` | `claim` |
 //! | `owner` | `begin`, `renew`, `checkpoint`, `complete`, `release`, `suspend` |
@@ -59,7 +59,11 @@ pub use claim::{
     traffic,
 };
 pub use node::Service;
-pub use read::lookup::{HashQuery, KeyQuery};
+pub use read::{
+    lookup::{HashQuery, KeyQuery},
+    newest::NewestAnswer,
+    queue::{QueueAnswer, QueueQuery},
+};
 pub use replica::log::Log;
 pub use streams::{StreamPlace, Streams};
 

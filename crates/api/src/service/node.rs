@@ -49,7 +49,9 @@ use super::{
     read::{
         self, list,
         lookup::{self, HashQuery, KeyQuery},
+        newest::{self, NewestAnswer},
         open_keys::{self, ReceiptTables},
+        queue::{self, QueueAnswer, QueueQuery},
         search::{self, FindRequest},
         watch,
     },
@@ -144,6 +146,11 @@ impl<L: Log> Service<L> {
     pub fn held_requests(&self, now: Time) -> HeldRequests {
         let _ = (0..MEASURE_STEPS_MAX).any(|_| self.replica.attention.advance(&self.replica.records, now));
         self.replica.attention.total()
+    }
+
+    /// How many of them a tenant had at the last count.
+    pub fn held_requests_of(&self, tenant: &Tenant) -> usize {
+        self.replica.attention.count(tenant)
     }
 
     /// Works on that count, so that its readers find little left to do. Call it about once a second.
@@ -313,6 +320,8 @@ impl<L: Log> Calls for Service<L> {
     stateless! {
         wake::wake(WakeRequest) -> WakeAnswer;
         list::list(ListRequest) -> ListAnswer;
+        newest::newest(ListRequest) -> NewestAnswer;
+        queue::queue(QueueQuery) -> QueueAnswer;
         key_status::key_status(KeyRequest) -> StatusAnswer;
         key_status::cancel(KeyRequest) -> StatusAnswer;
         search::find(FindRequest) -> ListAnswer;

@@ -14,7 +14,7 @@ use semel_records::data::{ExpiredReason, LapseRule, Overrides, Oversize, Phase, 
 use crate::{
     auth::Caller,
     service::{
-        Calls, Changes, HashQuery, KeyQuery, StreamPlace,
+        Calls, Changes, HashQuery, KeyQuery, NewestAnswer, QueueAnswer, QueueQuery, StreamPlace,
         answer::{Outcome, *},
         cancel::key_status::{KeyRequest, StatusAnswer},
         describe::{DescribeAnswer, DescribeRequest},
@@ -204,6 +204,8 @@ macro_rules! unscripted {
 impl Calls for Scripted {
     unscripted! {
         find(FindRequest) -> ListAnswer;
+        newest(ListRequest) -> NewestAnswer;
+        queue(QueueQuery) -> QueueAnswer;
         find_key(KeyQuery) -> Vec<RecordId>;
         find_hashes(HashQuery) -> Vec<(KeyedHash, RecordId)>;
         describe(DescribeRequest) -> DescribeAnswer;

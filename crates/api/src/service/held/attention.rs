@@ -7,13 +7,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ops::Bound,
+    ops::{Bound, Range},
     time::Duration,
 };
 
 use parking_lot::Mutex;
 use semel_core::{
-    id::{Tenant, Time},
+    id::{KeyedHash, Tenant, Time},
     refusal::{Code, Refusal},
 };
 use semel_records::{
@@ -77,8 +77,27 @@ struct Index {
 #[derive(Default)]
 struct List {
     records: BTreeSet<Place>,
-    /// The requests with those records, by the one that they count as.
-    requests: Members,
+    /// Those records, by the request that they count as. No set is empty.
+    requests: BTreeMap<RecordRef, BTreeSet<Place>>,
+    /// Those requests, each at the time of its first record.
+    oldest_first: BTreeSet<Place>,
+}
+
+impl List {
+    /// Changes the records that count as a request.
+    fn edit(&mut self, request: &RecordRef, edit: impl Fn(&mut BTreeSet<Place>)) {
+        let place = |records: &BTreeSet<Place>| records.first().map(|(since, _)| (*since, request.clone()));
+        let mut records = self.requests.remove(request).unwrap_or_default();
+        if let Some(old) = place(&records) {
+            self.oldest_first.remove(&old);
+        }
+        edit(&mut records);
+        edit(&mut self.records);
+        if let Some(new) = place(&records) {
+            self.oldest_first.insert(new);
+            self.requests.insert(request.clone(), records);
+        }
+    }
 }
 
 /// Sets of records, none of which is empty.
@@ -194,7 +213,7 @@ impl Attention {
         let index = self.0.lock();
         let lists = || index.tenants.values();
         HeldRequests {
-            count: lists().map(|list| list.requests.0.len()).sum(),
+            count: lists().map(|list| list.requests.len()).sum(),
             oldest: lists().filter_map(|list| Some(list.records.first()?.0)).min(),
             is_recounting: index.recount.is_some() || index.is_recount_unjudged,
         }
@@ -203,7 +222,7 @@ impl Attention {
     /// For each operation, one of its requests that need a person, and how many there are.
     pub(crate) fn by_operation(&self) -> Vec<(RecordRef, usize)> {
         let (index, mut groups) = (self.0.lock(), Vec::<(RecordRef, usize)>::new());
-        for request in index.tenants.values().flat_map(|list| list.requests.0.keys()) {
+        for request in index.tenants.values().flat_map(|list| list.requests.keys()) {
             match groups.last_mut() {
                 Some((first, count)) if (&first.tenant, first.operation) == (&request.tenant, request.operation) => {
                     *count += 1
@@ -216,7 +235,46 @@ impl Attention {
 
     /// How many of a tenant's requests need a person.
     pub(crate) fn count(&self, tenant: &Tenant) -> usize {
-        self.0.lock().tenants.get(tenant).map_or(0, |list| list.requests.0.len())
+        self.0.lock().tenants.get(tenant).map_or(0, |list| list.requests.len())
+    }
+
+    /// Whether a record is one of those requests.
+    pub(crate) fn is_held(&self, request: &RecordRef) -> bool {
+        self.0.lock().tenants.get(&request.tenant).is_some_and(|list| list.requests.contains_key(request))
+    }
+
+    /// How many of them there are, and a page of them, counted from the oldest.
+    pub(crate) fn requests(&self, tenant: &Tenant, page: Range<usize>) -> (usize, Vec<RecordRef>) {
+        let index = self.0.lock();
+        let Some(list) = index.tenants.get(tenant) else { return (0, Vec::new()) };
+        let page = list.oldest_first.iter().take(page.end).skip(page.start);
+        (list.requests.len(), page.map(|(_, request)| request.clone()).collect())
+    }
+
+    /// Examines the next `max` of them, and visits those that have this operation or a held record of it. Returns where
+    /// to go on.
+    pub(crate) fn visit_requests(
+        &self,
+        tenant: &Tenant,
+        operation: KeyedHash,
+        after: Option<&Place>,
+        max: usize,
+        mut visit: impl FnMut(&RecordRef),
+    ) -> Option<Place> {
+        let (index, range) = (self.0.lock(), (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        let list = index.tenants.get(tenant)?;
+        let mut examined = list.oldest_first.range::<Place, _>(range).inspect(|(_, request)| {
+            if request.operation == operation || list.requests[request].iter().any(|(_, it)| it.operation == operation)
+            {
+                visit(request);
+            }
+        });
+        examined.nth(max - 1).cloned()
+    }
+
+    /// Up to `max` of a tenant's steps that have items which need a person.
+    pub(crate) fn steps_with_held_items(&self, tenant: &Tenant, max: usize) -> Vec<RecordRef> {
+        self.0.lock().items.0.keys().filter(|step| step.tenant == *tenant).take(max).cloned().collect()
     }
 
     /// How many of a step's items need a person, and up to `max` of them.
@@ -356,10 +414,11 @@ impl Index {
             self.timers.remove(&(at, request.clone()));
         }
         if let Some(list) = self.tenants.get_mut(&request.tenant).filter(|_| !old.held.is_empty()) {
-            list.requests.remove(old.outer.as_ref().or(Some(request)), request);
-            for place in &old.held {
-                list.records.remove(place);
-            }
+            list.edit(old.outer.as_ref().unwrap_or(request), |records| {
+                for place in &old.held {
+                    records.remove(place);
+                }
+            });
         }
         self.inner_calls.remove(old.outer.as_ref(), request);
         self.items.remove(old.step.as_ref(), request);
@@ -370,8 +429,8 @@ impl Index {
         self.timers.extend(judgement.changes_at.map(|at| (at, request.clone())));
         if !judgement.held.is_empty() {
             let list = self.tenants.entry(request.tenant.clone()).or_default();
-            list.requests.add(judgement.outer.as_ref().or(Some(&request)), &request);
-            list.records.extend(judgement.held.iter().cloned());
+            let Judgement { outer, held, .. } = &judgement;
+            list.edit(outer.as_ref().unwrap_or(&request), |records| records.extend(held.iter().cloned()));
         }
         self.inner_calls.add(judgement.outer.as_ref(), &request);
         self.items.add(judgement.step.as_ref(), &request);

@@ -1,6 +1,8 @@
 //! Lists records with cursor pagination. A page examines a bounded number of records and may be short, so only a
 //! missing cursor marks the end.
 
+use std::sync::Arc;
+
 use semel_core::{
     id::{KeyedHash, Principal, RecordId, Tenant, Time, join, join_absent},
     limits,
@@ -8,7 +10,7 @@ use semel_core::{
     services::selects,
 };
 use semel_records::{
-    data::{Globals, RecordRef, SinceList, StateWord},
+    data::{Globals, Head, RecordRef, SinceList, StateWord},
     rules::{State, index::queue::QUEUE},
 };
 use semel_storage::store::overlay::{Overlay, ScanChunk};
@@ -18,7 +20,7 @@ use crate::{
     auth::{Caller, Method},
     service::{
         answer::{ListAnswer, Record},
-        held::{attention::Attention, known::Known},
+        held::{attention::Attention, known::Known, triage},
         identity::users,
         replica::{
             Replica,
@@ -38,29 +40,35 @@ use crate::{
 const HELD_LIST: u8 = 0;
 
 /// What a list asks for, ready to be judged record by record.
-struct Question<'a> {
+pub(super) struct Question<'a> {
     caller: &'a Caller,
     request: &'a ListRequest,
-    operation: Option<KeyedHash>,
-    before: Option<Time>,
+    pub operation: Option<KeyedHash>,
+    pub before: Option<Time>,
     attention: &'a Attention,
+    skips_held: bool,
+}
+
+/// How a page is read.
+#[derive(Clone, Copy)]
+pub(super) struct Reach {
+    pub examined_max: usize,
+    /// Whether it leaves out the held requests, with all their records.
+    pub skips_held: bool,
 }
 
 /// The records that one step examines, in order, each with the place behind it.
-type Examined = Vec<(RecordRef, Option<Loaded>, Place)>;
+type Examined<T> = Vec<(RecordRef, Option<T>, Place)>;
+
+/// The same with the heads that the walk has read anyway, and where it goes on, if it does.
+type Walked = (Examined<Arc<Head>>, Option<Place>);
 
 pub(crate) async fn list(
     replica: &Replica<impl Log>,
     caller: &Caller,
     request: ListRequest,
 ) -> Result<ListAnswer, Refusal> {
-    caller.permit(Method::List)?;
-    let tenant = caller.tenant(request.tenant.as_ref())?;
-    if let Some(operation) = request.operation.as_ref().filter(|operation| !caller.allows(operation)) {
-        caller.authorize(Method::List, request.tenant.as_ref(), operation)?;
-    }
-    replica.log.barrier().await?;
-    replica.judge(caller, Some(&tenant))?;
+    let tenant = admit(replica, caller, &request).await?;
     let attention = &replica.attention;
     let held_requests =
         || (request.needs_person && caller.allows_every_operation()).then(|| attention.count(&tenant) as u64);
@@ -83,7 +91,24 @@ pub(crate) async fn list(
         attention.catch_up(&replica.records, replica.applied_time()).await?;
     }
     let held_requests = held_requests();
-    Ok(ListAnswer { held_requests, ..page(replica, caller, &request, &tenant, &names).await? })
+    let reach = Reach { examined_max: limits::PAGE_EXAMINED_MAX, skips_held: false };
+    Ok(ListAnswer { held_requests, ..page(replica, caller, &request, &tenant, &names, reach).await? })
+}
+
+/// Checks the caller's permissions and passes a read barrier. Returns the tenant to list.
+pub(super) async fn admit(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    request: &ListRequest,
+) -> Result<Tenant, Refusal> {
+    caller.permit(Method::List)?;
+    let tenant = caller.tenant(request.tenant.as_ref())?;
+    if let Some(operation) = request.operation.as_ref().filter(|operation| !caller.allows(operation)) {
+        caller.authorize(Method::List, request.tenant.as_ref(), operation)?;
+    }
+    replica.log.barrier().await?;
+    replica.judge(caller, Some(&tenant))?;
+    Ok(tenant)
 }
 
 /// Whether the cluster is in quarantine, and the start of its gap.
@@ -93,7 +118,7 @@ fn quarantine(state: &impl State) -> (bool, Option<Time>) {
 }
 
 /// Has everything written down that was due when this was asked: the since index then holds states as read.
-async fn sweep_what_is_due(replica: &Replica<impl Log>) -> Result<(), Refusal> {
+pub(super) async fn sweep_what_is_due(replica: &Replica<impl Log>) -> Result<(), Refusal> {
     let asked = replica.log.now();
     while replica.records.due_by(asked).is_some() {
         // Each tick writes down a bounded number, oldest first; a time just above the applied one makes a new entry.
@@ -104,29 +129,24 @@ async fn sweep_what_is_due(replica: &Replica<impl Log>) -> Result<(), Refusal> {
     if replica.applied_time() < asked { replica.log.tick_to(asked).await } else { Ok(()) }
 }
 
-async fn page(
+pub(super) async fn page(
     replica: &Replica<impl Log>,
     caller: &Caller,
     request: &ListRequest,
     tenant: &Tenant,
     names: &Names,
+    Reach { examined_max, skips_held }: Reach,
 ) -> Result<ListAnswer, Refusal> {
     let filter = question_bytes(request);
     let cursor = request.cursor.as_ref().map(|text| Cursor::parse(text, names, &filter)).transpose()?;
-    let (index, now, (is_in_quarantine, gap_start)) = {
+    let (index, (is_in_quarantine, gap_start)) = {
         let state = replica.records.read();
-        (state.globals().position, state.globals().time, quarantine(&*state))
+        (state.globals().position, quarantine(&*state))
     };
-    let question = Question {
-        caller,
-        request,
-        operation: request.operation.as_ref().map(|operation| names.operation(operation)),
-        before: request.older_than_ms.map(|ms| Time(now.0.saturating_sub(u64::from(ms)))),
-        attention: &replica.attention,
-    };
+    let question = Question { skips_held, ..Question::new(replica, caller, request, names) };
     let known = Known::default();
     let mut last = cursor.map(|cursor| cursor.place);
-    let (mut records, mut left) = (Vec::new(), limits::PAGE_EXAMINED_MAX);
+    let (mut records, mut left) = (Vec::new(), examined_max);
     while left > 0 {
         let _turn = work::exclusive().await;
         let max = left.min(limits::PAGE_STEP_RECORDS);
@@ -166,18 +186,44 @@ fn step(
     known: &Known,
     after: Option<Place>,
     max: usize,
-) -> Result<(Globals, Examined, Option<Place>), Refusal> {
+) -> Result<(Globals, Examined<Loaded>, Option<Place>), Refusal> {
     let state = replica.records.read();
-    let (mut examined, reached) = examine(&state, tenant, question, known, after, max)?;
-    for (record, head, _) in &mut examined {
-        *head = head
-            .take()
-            .or_else(|| Some(Loaded::beside(&*state, known, record, state.load(record)?, state.globals().time)));
-    }
-    Ok((state.globals().clone(), examined, reached))
+    let (examined, reached) = examine(&state, tenant, question, after, max)?;
+    let load = |(record, head, place): (RecordRef, Option<Arc<Head>>, Place)| {
+        let head = if question.passes_over(&state, &record) { None } else { head.or_else(|| state.load(&record)) };
+        let loaded = head.map(|head| Loaded::beside(&*state, known, &record, head, state.globals().time));
+        (record, loaded, place)
+    };
+    Ok((state.globals().clone(), examined.into_iter().map(load).collect(), reached))
 }
 
-impl Question<'_> {
+impl<'a> Question<'a> {
+    pub(super) fn new(
+        replica: &'a Replica<impl Log>,
+        caller: &'a Caller,
+        request: &'a ListRequest,
+        names: &Names,
+    ) -> Self {
+        Self {
+            caller,
+            request,
+            operation: request.operation.as_ref().map(|operation| names.operation(operation)),
+            before: request.older_than_ms.map(|ms| Time(replica.applied_time().0.saturating_sub(u64::from(ms)))),
+            attention: &replica.attention,
+            skips_held: false,
+        }
+    }
+
+    /// Whether a record belongs to a held request that is left out. If the caller may not see what holds a request, the
+    /// rest of it must still be listed.
+    fn passes_over(&self, state: &Overlay, record: &RecordRef) -> bool {
+        let is_in_held = || {
+            let request = triage::request_of(state, record, state.globals().time);
+            self.attention.is_held(&triage::outermost(state, &request).unwrap_or(request))
+        };
+        self.skips_held && self.caller.allows_every_operation() && (self.attention.is_held(record) || is_in_held())
+    }
+
     fn fits(&self, record: &Record) -> bool {
         let RecordId { principal, operation, .. } = &record.id;
         let is_user = |id: &Principal| users::is_form_of(principal.as_str(), id.as_str());
@@ -187,19 +233,19 @@ impl Question<'_> {
             && self.before.is_none_or(|before| record.since < before)
             && selects(&self.request.services, record.recovery.service.as_deref())
             && (!self.request.needs_person || record.recovery.triage.needs_person())
+            && !(self.skips_held && record.recovery.triage.needs_person())
             && self.caller.allows(operation)
     }
 }
 
 /// The next records to examine behind a place, and where it goes on, if it does.
-fn examine(
+pub(super) fn examine(
     state: &Overlay,
     tenant: &Tenant,
     question: &Question<'_>,
-    known: &Known,
     after: Option<Place>,
     max: usize,
-) -> Result<(Examined, Option<Place>), Refusal> {
+) -> Result<Walked, Refusal> {
     if question.request.needs_person {
         return examine_held(question.attention, tenant, after, max);
     }
@@ -216,8 +262,7 @@ fn examine(
         let is_record = |record: &RecordRef| record.operation < QUEUE;
         let examined = heads.found.into_iter().filter(|(record, _)| is_record(record)).map(|(record, head)| {
             let place = place(&record);
-            let loaded = Loaded::beside(state, known, &record, head, state.globals().time);
-            (record, Some(loaded), place)
+            (record, Some(head), place)
         });
         return Ok((examined.collect(), heads.reached.filter(is_record).as_ref().map(place)));
     }
@@ -252,12 +297,7 @@ fn examine(
 }
 
 /// The same among the records that need a person.
-fn examine_held(
-    attention: &Attention,
-    tenant: &Tenant,
-    after: Option<Place>,
-    max: usize,
-) -> Result<(Examined, Option<Place>), Refusal> {
+fn examine_held(attention: &Attention, tenant: &Tenant, after: Option<Place>, max: usize) -> Result<Walked, Refusal> {
     let after = match after {
         Some(Place::Since { list: HELD_LIST, at, operation, record }) => {
             Some((at, RecordRef { tenant: tenant.clone(), operation, record }))
@@ -269,7 +309,7 @@ fn examine_held(
         let place = Place::Since { list: HELD_LIST, at, operation: record.operation, record: record.record };
         (record, None, place)
     };
-    let examined: Examined = attention.page(tenant, after.as_ref(), max).into_iter().map(place).collect();
+    let examined: Examined<_> = attention.page(tenant, after.as_ref(), max).into_iter().map(place).collect();
     let reached = examined.get(max - 1).map(|(.., place)| place.clone());
     Ok((examined, reached))
 }

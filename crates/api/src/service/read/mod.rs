@@ -5,7 +5,9 @@
 pub(super) mod items;
 pub(super) mod list;
 pub(super) mod lookup;
+pub mod newest;
 pub(super) mod open_keys;
+pub mod queue;
 pub mod search;
 pub(super) mod watch;
 
