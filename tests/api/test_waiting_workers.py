@@ -1,5 +1,7 @@
 """`due` with `wait_ms`. A wait that nothing ends is answered empty after 30 s."""
 
+import signal
+import sys
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, as_completed
@@ -8,13 +10,15 @@ from typing import Any
 import grpc
 import pytest
 from durable import ARGUMENTS, PRINTS, Api, Call, outcome
-from kit import WAIT_S, Node, Sandbox, form, leader_of, start_dev, token, until, write_tokens
+from kit import ROOT, WAIT_S, Node, Process, Sandbox, form, leader_of, start_dev, token, until, write_tokens
 
 LATER = ["calls", "later"]
 LONG_MS = 30_000
 #: For so long a call belongs to the waiting worker that got it.
 OFFER_S = 0.5
 WORKER = "claim finish reconcile administer"
+PYTHON_SDK = ROOT / "clients/python/src"
+SLOW_ELECTION = "raft.election_ms_min = 2000\nraft.election_ms_max = 2500"
 
 
 @pytest.fixture
@@ -127,14 +131,63 @@ def test_whatever_makes_a_call_due_ends_a_wait(box: Sandbox, pool: ThreadPoolExe
     assert keys(answer if "records" in answer.result() else wait_at(worker, pool)) == [key]
 
 
-def test_a_call_wakes_one_worker_and_another_if_it_is_not_claimed(api: Api, pool: ThreadPoolExecutor) -> None:
+#: With its long `attempt_s`, one ordinary request to a frozen node would outlast the test.
+PYTHON_WORKER = """
+import asyncio, sys, semel
+
+semel._transport.nodes.ELECTION_S = 3600  # However long it takes on a busy machine.
+
+async def main():
+    client = semel.Client(attempt_s=3600, deadline_s=3600)
+    if sys.argv[1] == "async":
+        async def checkout(steps): print("begun", flush=True)
+        client = semel.AsyncClient(client)
+    else:
+        def checkout(steps): print("begun", flush=True)
+    function = client.durable("checkout")(checkout)
+    if sys.argv[1] == "start":
+        return function.start(key="k", principal="ann")
+    client.start_worker()
+    await asyncio.Event().wait()
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.parametrize("kind", ["blocking", "async"])
+def test_a_worker_leaves_a_leader_that_has_frozen(box: Sandbox, kind: str) -> None:
+    def run(how: str, *nodes: Node) -> Process:
+        env = {"SEMEL_ENDPOINT": ",".join(node.url for node in nodes), "SEMEL_TOKEN": token("acme")}
+        return box.spawn(how, sys.executable, "-c", PYTHON_WORKER, how, env=env | {"PYTHONPATH": str(PYTHON_SDK)})
+
+    write_tokens(box, "acme", permissions=WORKER)
+    # The election takes so long that the followers still name the frozen leader when the worker asks them.
+    nodes = form([Node(box, number, SLOW_ELECTION).start() for number in [1, 2, 3]])
+    leader, worker = leader_of(nodes), run(kind, *nodes)
+    worker.until(lambda: waiting_workers(leader) == 1, "the worker to wait")
+    leader.process.send_signal(signal.SIGSTOP)
+    assert run("start", leader_of([node for node in nodes if node is not leader])).wait(WAIT_S) == 0
+    worker.until(lambda: "begun" in worker.log.read_text(), "the call to begin")
+
+
+def test_a_call_wakes_one_worker_and_others_if_it_is_not_claimed(api: Api, pool: ThreadPoolExecutor) -> None:
     # Those with the same functions stand in one line, and the others in lines of their own.
     answers = [wait_at(api, pool, "checkout", f"other-{number % 3}") for number in range(6)]
     since, key = time.monotonic(), start(api)
     for earlier, answer in enumerate(as_completed(answers)):
         assert keys(answer) == [key]
-        assert time.monotonic() - since >= earlier * OFFER_S
+        assert time.monotonic() - since >= min(earlier, 1) * OFFER_S
     assert [one["record"]["key"] for one in api.due(supports=LATER)] == [key], "without a wait, every call is shown"
+
+
+def test_a_call_gets_past_workers_that_have_vanished(api: Api) -> None:
+    """One at a time, their offers would outlast the waits, and the last ones would end empty."""
+    with ThreadPoolExecutor(count := round(LONG_MS / 1000 / OFFER_S) + 10) as pool:
+        question = {"operations": ["checkout"], "supports": LATER, "wait_ms": LONG_MS}
+        answers = [pool.submit(api, "due", **question) for _ in range(count)]
+        until(lambda: waiting_workers(api.node) == count, "all to wait")
+        key = start(api)
+        assert [keys(answer) for answer in answers] == [[key]] * count
 
 
 def test_a_call_that_is_claimed_leaves_the_other_workers_waiting(api: Api, pool: ThreadPoolExecutor) -> None:

@@ -26,7 +26,7 @@ use semel_runtime::entropy;
 use tokio::time::Instant;
 
 use super::{
-    offers::{OFFER_LIFETIME, Offers},
+    offers::{self, OFFER_LIFETIME, Offers, Turn},
     probes::{self, Function, Probes},
     suspects::Suspects,
     workers::Question,
@@ -166,6 +166,7 @@ impl Dispatcher {
         caller: &Caller,
         question: &Question,
         request: &DueRequest,
+        asked_at: Instant,
     ) -> Result<(DueAnswer, Option<Time>), Refusal> {
         let Self { bookmarks, probes, suspects, offers } = self;
         let Question { tenant, operations, service, supports } = question.clone();
@@ -176,7 +177,7 @@ impl Dispatcher {
         let operations: BTreeSet<_> = operations.iter().map(|operation| names.operation(operation)).collect();
         let until = request.before.map_or(now, |before| before.min(now));
         let (reads_max, offers) = (READS_MAX / operations.len().max(1), (request.wait_ms > 0).then_some(offers));
-        let scan = Scan { replica, bookmarks, offers, tenant, service, supports, now, until, reads_max };
+        let scan = Scan { replica, bookmarks, offers, asked_at, tenant, service, supports, now, until, reads_max };
         let mut readers = Vec::new();
         for &operation in &operations {
             if request.before.is_some() {
@@ -226,6 +227,8 @@ struct Scan<'a, L> {
     bookmarks: &'a Bookmarks,
     /// Set for a request that may wait. Any other sees every due call.
     offers: Option<&'a Mutex<Offers>>,
+    /// When the request arrived.
+    asked_at: Instant,
     tenant: Tenant,
     service: Option<String>,
     supports: Supports,
@@ -316,14 +319,18 @@ impl<L: Log> Scan<'_, L> {
             let Some(mut reader) = take_any(&mut round) else { break };
             let Some(call) = reader.next(self).await else { continue };
             let (state, function) = (&*self.replica.records.read(), self.function(reader.operation));
-            let mut offers = self.offers.map(Mutex::lock);
-            let is_free = |head: &Arc<Head>| !offers.as_ref().is_some_and(|offers| offers.has(&call, head));
-            let Some(head) = read::head(state, &call, self.now).filter(|head| !drawn.contains(&call) && is_free(head))
-            else {
+            let (mut offers, now) = (self.offers.map(Mutex::lock), Instant::now());
+            let turn_at = |head: &Head| match &offers {
+                Some(offers) => offers.turn(&offers::key(&call, head), self.asked_at, now),
+                None => Some(Turn::Opens),
+            };
+            let head = read::head(state, &call, self.now).filter(|_| !drawn.contains(&call));
+            let Some((turn, head)) = head.and_then(|head| Some((turn_at(&head)?, head))) else {
                 round.push(reader);
                 continue;
             };
-            if let Some(probes) = probes {
+            // One token pays for an offer, because only one of its workers can get the grant.
+            if let Some(probes) = probes.filter(|_| turn == Turn::Opens) {
                 let is_down = *reader.is_down.get_or_insert_with(|| probes.review(state, &function));
                 let is_paced = reader.wanted == Wanted::All && probes::is_paced(state, &call, &head, is_down, self.now);
                 if is_paced && !reader.has_met_paced {
@@ -338,7 +345,7 @@ impl<L: Log> Scan<'_, L> {
                     continue;
                 }
             }
-            offers.iter_mut().for_each(|offers| offers.add(&call, &head));
+            offers.iter_mut().for_each(|offers| offers.add(offers::key(&call, &head), now));
             drawn.push(call);
             next_round.push(reader);
         }

@@ -34,7 +34,8 @@ pub(crate) struct LongPoll<'a, L> {
 impl<L: Log> LongPoll<'_, L> {
     pub(crate) async fn answer(&self) -> Result<DueAnswer, Refusal> {
         let Self { claims: Claims { replica, .. }, caller, request, .. } = self;
-        let until = Instant::now() + Duration::from_millis(request.wait_ms.into());
+        let asked_at = Instant::now();
+        let until = asked_at + Duration::from_millis(request.wait_ms.into());
         caller.permit_finish()?;
         let question = Question {
             tenant: caller.tenant(request.tenant.as_ref())?,
@@ -42,7 +43,7 @@ impl<L: Log> LongPoll<'_, L> {
             service: request.service.clone(),
             supports: request.supports,
         };
-        let (first, _) = self.dispatcher.read(replica, caller, &question, request).await?;
+        let (first, _) = self.dispatcher.read(replica, caller, &question, request, asked_at).await?;
         if request.wait_ms == 0 || !first.records.is_empty() {
             return Ok(first);
         }
@@ -50,7 +51,7 @@ impl<L: Log> LongPoll<'_, L> {
         tokio::select! {
             biased;
             ended = self.end(&question, until) => ended?,
-            answer = self.next_calls(&question, &place) => return answer,
+            answer = self.next_calls(&question, &place, asked_at) => return answer,
         }
         Ok(DueAnswer { now: first.now.max(replica.log.now()), index: replica.position(), ..first })
     }
@@ -65,14 +66,20 @@ impl<L: Log> LongPoll<'_, L> {
         Ok(())
     }
 
-    async fn next_calls(&self, question: &Question, place: &Place<'_>) -> Result<DueAnswer, Refusal> {
+    async fn next_calls(
+        &self,
+        question: &Question,
+        place: &Place<'_>,
+        asked_at: Instant,
+    ) -> Result<DueAnswer, Refusal> {
         let (replica, _first) = (&*self.claims.replica, place.first().await);
         let names = replica.names_of(&question.tenant)?;
         let hashes = names.map(|names| question.operations.iter().map(|one| names.operation(one)).collect());
         let watch = self.workers.watch(&question.tenant, hashes);
         loop {
             watch.alarm.clear();
-            let (answer, next_read) = self.dispatcher.read(replica, self.caller, question, &self.request).await?;
+            let (answer, next_read) =
+                self.dispatcher.read(replica, self.caller, question, &self.request, asked_at).await?;
             if !answer.records.is_empty() {
                 return Ok(answer);
             }
