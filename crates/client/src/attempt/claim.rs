@@ -14,7 +14,11 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use semel_core::{limits, planted};
 use semel_proto::v1::{self, item::Command};
-use tokio::{sync::watch, task::JoinHandle, time::Instant};
+use tokio::{
+    sync::{oneshot, watch},
+    task::JoinHandle,
+    time::Instant,
+};
 use tracing::{Instrument, Span};
 
 use super::{
@@ -26,7 +30,7 @@ use crate::{
     stored::downstream,
     transport::{
         link::Link,
-        report::{Proof, Report, release_unstarted},
+        report::{NextBegin, Proof, Report, release_unstarted},
         retry::Kind,
         status,
         telemetry::Measurement,
@@ -69,6 +73,10 @@ pub struct Claim {
     has_handler: bool,
     handler_panicked: AtomicBool,
     proof: Option<Box<Proof>>,
+    /// Goes with this claim's outcome.
+    next_begin: Option<Box<NextBegin>>,
+    /// Has a value once another claim's outcome has taken this one's `begin` to the store.
+    early_begin: Option<oneshot::Receiver<()>>,
     receipt_fence: Option<u64>,
     last_checkpoint: Option<Checkpoint>,
     labels: OutcomeLabels,
@@ -177,6 +185,8 @@ impl Claim {
             has_handler: false,
             handler_panicked: AtomicBool::new(false),
             proof: proof.map(|proof| Proof::new(request, proof)),
+            next_begin: None,
+            early_begin: None,
             receipt_fence: None,
             last_checkpoint,
             labels: OutcomeLabels::default(),
@@ -318,9 +328,10 @@ impl Claim {
         let (may_be_cancelled, mut next) = (self.may_be_cancelled(), owner.tell(Event::Enter { must_begin }));
         while let Some(Action::Send(write)) = next {
             let mut in_flight = InFlight { owner: Some(owner), report: None };
-            let answer = if write.verb == Verb::Begin {
-                let begin = v1::BeginRequest { record: self.named(), fence: owner.grant.fence, lease_ms: None };
-                let answer = owner.link.owner(Command::Begin(begin), owner.link.deadline());
+            let answer = if write.verb == Verb::Begin && self.has_begun_early() {
+                Ok(Answer::Recorded)
+            } else if write.verb == Verb::Begin {
+                let answer = owner.link.owner(Command::Begin(self.begin_request()), owner.link.deadline());
                 answer.instrument(self.run.span()).await.map(|_| Answer::Recorded)
             } else {
                 Box::pin(owner.renew(Subject::Call, Kind::Owner)).await
@@ -332,6 +343,26 @@ impl Claim {
             }
         }
         if matches!(next, Some(Action::Run(_))) { Ok(()) } else { Err(Error::LeaseSpent) }
+    }
+
+    fn begin_request(&self) -> v1::BeginRequest {
+        v1::BeginRequest { record: self.named(), fence: self.owner.grant.fence, lease_ms: None }
+    }
+
+    /// Lets this claim's outcome carry the `begin` of the claim that is [started](Self::start) right after it.
+    ///
+    /// That one must be a first attempt. If it never starts, only a first attempt's release can undo its `begin`.
+    pub(crate) fn precede(&mut self, next: &mut Self) {
+        let is_first = next.attempt() <= 1 && !next.recovering() && !next.is_nested();
+        if is_first && Arc::ptr_eq(&self.owner.link, &next.owner.link) {
+            let (recorded, early_begin) = oneshot::channel();
+            self.next_begin = Some(Box::new(NextBegin { request: next.begin_request(), recorded }));
+            next.early_begin = Some(early_begin);
+        }
+    }
+
+    fn has_begun_early(&self) -> bool {
+        self.early_begin.as_ref().is_some_and(|recorded| !recorded.is_empty())
     }
 
     /// Prepares for a handler, which must be called next. On an error the key is released.
@@ -476,7 +507,7 @@ impl Claim {
             receipt_fence: self.receipt_fence,
             ..Default::default()
         }));
-        (report.fallback, report.proof) = (fallback, self.proof.take());
+        (report.fallback, report.proof, report.next_begin) = (fallback, self.proof.take(), self.next_begin.take());
         report
     }
 

@@ -148,7 +148,15 @@ impl Import {
                 claimed.push((operation, found, row));
             }
             let mut running = FuturesUnordered::new();
-            for (operation, found, row) in claimed {
+            let mut claimed = claimed.into_iter().peekable();
+            while let Some((operation, mut found, row)) = claimed.next() {
+                // Rows that run side by side share their writes anyway, in the session.
+                if self.concurrency == 1
+                    && let Some(Found::New(claim)) = &mut found
+                    && let Some((_, Some(Found::New(next)), _)) = claimed.peek_mut()
+                {
+                    claim.precede(next);
+                }
                 if running.len() >= self.concurrency {
                     finish(running.next().await.expect("at least one row is running"));
                 }

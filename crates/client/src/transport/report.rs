@@ -1,14 +1,18 @@
 //! An owner's last command, and how it is sent.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use prost::Message;
 use semel_core::{id::hex, refusal::Code};
 use semel_proto::v1::{self, Answer, item::Command, item_answer};
 use sha2::{Digest, Sha256};
-use tokio::time::{Instant, sleep_until};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep_until},
+};
 
 use super::{
+    leader::Node,
     link::{Link, ms, record_of},
     retry::Kind,
     telemetry::{EventKind, Measurement},
@@ -25,6 +29,36 @@ pub(crate) struct Report {
     /// Replaces an outcome that the server won't store, except for its status.
     pub(crate) fallback: Option<fn() -> v1::Outcome>,
     pub(crate) proof: Option<Box<Proof>>,
+    pub(crate) next_begin: Option<Box<NextBegin>>,
+}
+
+/// Another claim's `begin`, which travels behind a report's first try and so saves a round trip and a write.
+pub(crate) struct NextBegin {
+    pub(crate) request: v1::BeginRequest,
+    /// Without this signal, that claim sends its own.
+    pub(crate) recorded: oneshot::Sender<()>,
+}
+
+impl NextBegin {
+    /// Makes one try, and returns the answer to a `complete` that was recorded. Both commands are safe to repeat alone.
+    async fn send_behind(self, link: &Link, report: Command, give_up: Instant) -> Option<v1::OwnerAnswer> {
+        #[cfg(feature = "testing")]
+        if link.options.scene.is_some() {
+            return None; // It injects its faults into single commands.
+        }
+        let mut commands = [report, Command::Begin(self.request)];
+        commands.iter_mut().for_each(|command| link.options.name(record_of(command)));
+        let request = v1::BatchRequest { items: commands.map(|command| v1::Item { command: Some(command) }).into() };
+        let mut call = link.options.telemetry.start(EventKind::Call, "batch", "");
+        let batch = |node: Arc<Node>, request| async move { node.calls().batch(request).await };
+        let answer = link.once(&request, link.options.attempt, give_up, batch).await;
+        call.end(answer.as_ref().map_or_else(Error::label, |_| "ok"));
+        let [report, begin] = <[_; 2]>::try_from(answer.ok()?.items).ok()?.map(|item| item.answer);
+        if matches!(begin, Some(item_answer::Answer::Begin(_))) {
+            let _ = self.recorded.send(());
+        }
+        if let Some(item_answer::Answer::Complete(answer)) = report { Some(answer) } else { None }
+    }
 }
 
 /// Lets an outcome be recorded although a restore has lost its claim.
@@ -50,7 +84,7 @@ impl Proof {
 
 impl From<Command> for Report {
     fn from(command: Command) -> Self {
-        Self { command, created: Instant::now(), fallback: None, proof: None }
+        Self { command, created: Instant::now(), fallback: None, proof: None, next_begin: None }
     }
 }
 
@@ -67,6 +101,11 @@ impl Report {
         kind: Kind,
         mut give_up: Instant,
     ) -> Result<v1::OwnerAnswer, Error> {
+        if let Some(begin) = self.next_begin.take()
+            && let Some(answer) = Box::pin(begin.send_behind(link, self.command.clone(), give_up)).await
+        {
+            return Ok(answer);
+        }
         #[cfg(feature = "testing")]
         if let Some(scene) = &link.options.scene {
             Box::pin(scene.before_report(link, &self.command)).await?;

@@ -1,12 +1,19 @@
 //! Resumable imports.
 
-use std::sync::Mutex;
+use std::{
+    panic::AssertUnwindSafe,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
 
-use semel_client::{Import, Verdict};
+use futures_util::FutureExt;
+use semel_client::{Client, EventKind, Import, Verdict};
 use semel_proto::v1;
 use semel_testkit::{
     TestNode,
-    calls::{charge, doomed_claim},
+    calls::{charge, doomed_claim, read},
 };
 use tokio::sync::Notify;
 
@@ -49,4 +56,46 @@ async fn repeated_and_invalid_rows_do_not_stop_the_others() {
     let task = tokio::spawn(async move { import.run(rows, async |_, _| Verdict::completed(200, ""), |_, _| {}).await });
     let summary = task.await.unwrap().unwrap();
     assert_eq!((summary.ran, summary.skipped, summary.conflicts, summary.failed), (2, 1, 1, 2));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rows_in_order_take_one_call_each_and_begin_only_after_the_last_one() {
+    let single = TestNode::start().await;
+    let (calls, reader) = (Arc::new(AtomicUsize::new(0)), single.client().await);
+    let counted = Arc::clone(&calls);
+    let client = Client::builder().endpoint(single.endpoint()).on_event(move |event| {
+        counted.fetch_add((event.kind == EventKind::Call && event.name != "renew").into(), Ordering::Relaxed);
+    });
+    let client = client.connect().await.unwrap();
+    let rows = (0..20).map(|row| (charge(&client, &row.to_string()), row));
+    let check = async |row: &u32, _: &_| {
+        let read = async |row: u32| read(&reader, &row.to_string()).await;
+        assert_eq!(read(*row).await.phase(), v1::Phase::Begun);
+        assert!(*row == 0 || read(row - 1).await.state() == v1::State::Completed);
+        assert!(*row == 19 || read(row + 1).await.phase() == v1::Phase::Staged);
+        Verdict::completed(200, "")
+    };
+    assert_eq!(Import::new(&client).concurrency(1).run(rows, check, |_, _| {}).await.unwrap().ran, 20);
+    // The claims, the first `begin`, and each outcome.
+    assert_eq!(calls.load(Ordering::Relaxed), 1 + 1 + 20);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_row_in_order_that_is_cancelled_or_never_started_has_no_effect() {
+    let single = TestNode::start().await;
+    let client = single.client().await;
+    let rows = ["first", "cancelled", "last", "unstarted"].map(|key| (charge(&client, key), key));
+    let (import, ran) = (Import::new(&client).concurrency(1), Mutex::new(Vec::new()));
+    let write = async |key: &&'static str, _: &_| {
+        ran.lock().unwrap().push(*key);
+        if *key == "first" {
+            charge(&client, "cancelled").cancel("not wanted").await.unwrap();
+        }
+        Verdict::completed(200, "")
+    };
+    let report = |key, _| assert_ne!(key, "last", "the panic of this test, when the next row has begun");
+    assert!(AssertUnwindSafe(import.run(rows, write, report)).catch_unwind().await.is_err());
+    assert_eq!(*ran.lock().unwrap(), ["first", "last"]);
+    let rerun = import.run([(charge(&client, "unstarted"), ())], async |_, _| Verdict::completed(200, ""), |_, _| {});
+    assert_eq!(rerun.await.unwrap().ran, 1);
 }
