@@ -14,12 +14,16 @@ import (
 	"github.com/semel-db/semel/clients/go/internal/call"
 	"github.com/semel-db/semel/clients/go/internal/contract"
 	"github.com/semel-db/semel/clients/go/internal/slots"
+	"github.com/semel-db/semel/clients/go/internal/transport"
 )
 
 const (
 	maxFunctionNames = 256
 	// workerWait is how long a request waits at the store. Some proxies end a request after 15 s.
 	workerWait = 12 * time.Second
+	// clusterWait replaces it if the client knows several nodes. Only a missing answer shows that a node has frozen or is
+	// cut off. If that answer is late by clusterMargin, the client leaves the node.
+	clusterWait, clusterMargin = 1500 * time.Millisecond, time.Second
 	// After a request that has started no call, the next one comes no sooner than workerRest, unless a slot is freed.
 	workerRest = 500 * time.Millisecond
 	// A function at its share of slots gets sharePause to free one, before a request waits without it.
@@ -261,13 +265,17 @@ func (c *Client) waitForDue(ctx context.Context, r room) ([]recordAnswer, error)
 	}
 	ctx, abandon := context.WithCancel(ctx)
 	defer abandon()
+	wait, margin := workerWait, transport.AttemptTimeout
+	if c.store.Transport.KnowsSeveralNodes() {
+		wait, margin = clusterWait, clusterMargin
+	}
 	requests := c.dueRequests(r, r.freeSlots)
 	answers, failures := make(chan dueAnswer, len(requests)), make(chan error, len(requests))
 	for _, request := range requests {
-		request.WaitMS = workerWait.Milliseconds()
+		request.WaitMS = wait.Milliseconds()
 		go func() {
 			var answer dueAnswer
-			if err := c.store.Transport.LongPoll(ctx, workerWait, "due", request, &answer); err != nil {
+			if err := c.store.Transport.LongPoll(ctx, wait+margin, "due", request, &answer); err != nil {
 				failures <- err
 			} else {
 				answers <- answer

@@ -215,3 +215,31 @@ func TestDurableStepThatLosesItsLeaseIsCanceled(t *testing.T) {
 	})).Call(ctx, ann, 0)
 	test.Mentions(t, err, "lease")
 }
+
+func TestWorkerLeavesANodeThatHasFrozen(t *testing.T) {
+	t.Parallel()
+	// The second endpoint is another name of the same node.
+	first, requests := test.Store(t).Endpoint, make(chan string, 3)
+	freeze := test.Intercept("due", func(r *http.Request, next http.RoundTripper) (*http.Response, error) {
+		body := test.Must(io.ReadAll(r.Body))
+		r.Body = io.NopCloser(bytes.NewReader(body))
+		isFirst, waits := strings.HasSuffix(first, r.URL.Host), bytes.Contains(body, []byte(`"wait_ms":1500`))
+		select {
+		case requests <- fmt.Sprint(isFirst, waits, r.Header.Get("Semel-No-Forward") == ""):
+		default:
+		}
+		if isFirst && waits {
+			<-r.Context().Done()
+			return nil, r.Context().Err()
+		}
+		return next.RoundTrip(r)
+	})
+	endpoints := first + "," + strings.Replace(first, "127.0.0.1", "localhost", 1)
+	client := test.Client(t, semel.Config{Endpoint: endpoints, WrapTransport: freeze})
+	test.Must(semel.NewDurable(client, "checkout", func(context.Context, int) (int, error) { return 0, nil }))
+	client.StartWorker()
+	// Whether each goes to the first node, waits briefly, and may be forwarded.
+	for _, want := range []string{"true false false", "true true false", "false false true"} {
+		test.Equal(t, <-requests, want)
+	}
+}

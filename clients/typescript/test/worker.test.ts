@@ -84,6 +84,30 @@ describe('a worker that waits', { concurrency: true }, () => {
     assert.deepEqual(said, []);
   });
 
+  it('leaves a node that has frozen, and lets the next one forward', async (t) => {
+    const requests: unknown[] = [];
+    const frozen = await listen(
+      createServer((req, res) => {
+        req.on('data', (body) => {
+          const { wait_ms } = JSON.parse(body);
+          requests.push(['frozen', wait_ms, req.headers['semel-no-forward']]);
+          if (!wait_ms) res.end('{"records":[],"index":"1"}');
+        });
+      }),
+    );
+    const next = await listen(createServer((req) => requests.push(['next', req.headers['semel-no-forward']])));
+    const client = node.client({ endpoint: [frozen, next] });
+    t.after(() => client.close());
+    client.durable('moves', mustNotRun);
+    client.startWorker();
+    await until(() => requests.length >= 3);
+    assert.deepEqual(requests.slice(0, 3), [
+      ['frozen', undefined, '1'],
+      ['frozen', 1500, '1'],
+      ['next', undefined],
+    ]);
+  });
+
   const troubles: Record<string, (method: string, body: string) => Response | undefined> = {
     'no wait is accepted': (_, body) => (body.includes('wait_ms') ? new Response('', { status: 502 }) : undefined),
     'no wait lasts': (method) => (method === 'due' ? Response.json({ records: [], index: '1' }) : undefined),

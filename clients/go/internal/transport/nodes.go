@@ -72,6 +72,12 @@ func (n *nodes) pick() (endpoint string, forward bool) {
 	return endpoint, time.Now().Before(n.forwardUntil)
 }
 
+func (n *nodes) areSeveral() bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return len(n.endpoints) > 1 || n.leader != "" && n.leader != n.endpoints[0]
+}
+
 // leave moves on from a node, once however many calls saw it fail.
 func (n *nodes) leave(endpoint string, unreachable bool) {
 	n.mu.Lock()

@@ -145,9 +145,12 @@ func (t *Transport) Post(ctx context.Context, timeout time.Duration, verb string
 }
 
 // LongPoll makes one attempt of a call that waits. Its failure says nothing about the store, and its time is no latency.
-func (t *Transport) LongPoll(ctx context.Context, wait time.Duration, verb string, request, answer any) *Error {
-	return t.send(ctx, wait+AttemptTimeout, verb, request, answer)
+func (t *Transport) LongPoll(ctx context.Context, timeout time.Duration, verb string, request, answer any) *Error {
+	return t.send(ctx, timeout, verb, request, answer)
 }
+
+// KnowsSeveralNodes reports whether there is another node to call if one fails.
+func (t *Transport) KnowsSeveralNodes() bool { return t.nodes.areSeveral() }
 
 // Answered gets a signal after a successful call, and after Wake.
 func (t *Transport) Answered() <-chan struct{} { return t.answered }

@@ -10,6 +10,10 @@ import { type ReceiptTable, tablesOf } from './tables.js';
 const FUNCTIONS_MAX = 256;
 /** How long a request waits at the store. Some proxies end a request after 15 s. */
 const WAIT_MS = 12_000;
+/** The same if the client knows several nodes. Only a missing answer shows that a node has frozen or is cut off. */
+const CLUSTER_WAIT_MS = 1500;
+/** If that answer is this late, the client leaves the node. */
+const CLUSTER_MARGIN_MS = 1000;
 /** After a request that has started no call, the next one comes no sooner than this, unless a slot is freed. */
 const REST_MS = 500;
 /** A function at its share of slots gets this long to free one, before a request waits without it. */
@@ -203,7 +207,9 @@ export class Worker {
     try {
       if (operations.length < this.#functions.size) await this.#rest(this.#changes, SHARE_PAUSE_MS);
       const query = this.#query(operations, this.#slots.free);
-      return await this.host.transport.longPoll<Due>('due', query, WAIT_MS, abandoned.signal);
+      const { transport } = this.host;
+      const wait = transport.knowsSeveralNodes ? { ms: CLUSTER_WAIT_MS, marginMs: CLUSTER_MARGIN_MS } : { ms: WAIT_MS };
+      return await transport.longPoll<Due>('due', query, wait, abandoned.signal);
     } catch (error) {
       if (abandoned.signal.aborted) return undefined;
       throw error;

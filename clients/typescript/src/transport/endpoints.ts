@@ -3,6 +3,8 @@ import { ConfigurationError } from '../values/errors.js';
 const ENDPOINTS_MAX = 32;
 /** How long followers are asked to forward calls after the leader's own address failed. */
 const FORWARDING_MS = 30_000;
+/** The same after a node has fallen silent. */
+const ELECTION_MS = 5000;
 const LOOPBACK = /^(localhost|127(\.\d+){3}|\[::1\])$/;
 
 interface Rules {
@@ -48,6 +50,11 @@ export class Endpoints {
     if (this.#leader) this.#forwardUntil = performance.now() + FORWARDING_MS;
     else this.#index = (this.#index + 1) % this.#configured.length;
     this.#leader = undefined;
+  }
+
+  /** Lets followers forward for a moment. Until they have elected another, they would name a silent leader. */
+  awaitElection(): void {
+    this.#forwardUntil = Math.max(this.#forwardUntil, performance.now() + ELECTION_MS);
   }
 
   /** Switches to the leader that the node `from` named, unless that would weaken transport security. */

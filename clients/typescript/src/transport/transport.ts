@@ -133,11 +133,21 @@ export class Transport {
     }
   }
 
+  get knowsSeveralNodes(): boolean {
+    return this.#endpoints.count > 1;
+  }
+
   /** Makes one attempt of a call that waits. Its failure says nothing about the store, and its time is no latency. */
-  async longPoll<T>(method: string, params: object, waitMs: number, signal: AbortSignal): Promise<T> {
-    const body = (): string => encode(method, { ...params, wait_ms: waitMs });
-    const result = await this.#attempt<T>(method, body, waitMs + ATTEMPT_MS_MAX, { signal });
+  async longPoll<T>(
+    method: string,
+    params: object,
+    { ms, marginMs = ATTEMPT_MS_MAX }: { ms: number; marginMs?: number },
+    signal: AbortSignal,
+  ): Promise<T> {
+    const body = (): string => encode(method, { ...params, wait_ms: ms });
+    const result = await this.#attempt<T>(method, body, ms + marginMs, { signal });
     if ('answer' in result) return result.answer;
+    if (result.store === 'down') this.#endpoints.awaitElection();
     throw result.error;
   }
 

@@ -38,6 +38,10 @@ use crate::{
 const NAMES_MAX: usize = 256;
 /// How long a request waits at the store. Some proxies end a request after 15 s.
 const WAIT: Duration = Duration::from_secs(12);
+/// The same if the client knows several nodes. Only a missing answer shows that a node has frozen or is cut off.
+const CLUSTER_WAIT: Duration = Duration::from_millis(1500);
+/// If that answer is this late, the client leaves the node.
+const CLUSTER_MARGIN: Duration = Duration::from_secs(1);
 /// After a request that has started no call, the next one comes no sooner than this, unless a slot is freed.
 const REST: Duration = Duration::from_millis(500);
 /// A function at its share of slots gets this long to free one, before a request waits without it.
@@ -304,8 +308,10 @@ impl Client {
 
     /// Makes one try, whose failure says nothing about the store.
     async fn wait_for_due(&self, room: &Room) -> Result<v1::DueAnswer, Error> {
-        let request = v1::DueRequest { wait_ms: Some(ms(WAIT)), ..self.due_request(room, room.free_slots) };
-        let time = WAIT + self.link.options.attempt;
+        let (wait, margin) =
+            if self.link.nodes.len() > 1 { (CLUSTER_WAIT, CLUSTER_MARGIN) } else { (WAIT, self.link.options.attempt) };
+        let request = v1::DueRequest { wait_ms: Some(ms(wait)), ..self.due_request(room, room.free_slots) };
+        let time = wait + margin;
         let ask = |node: Arc<Node>, request| async move { node.waits().due(request).await };
         self.link.once(&request, time, Instant::now() + time, ask).await
     }

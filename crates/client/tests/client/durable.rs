@@ -20,6 +20,11 @@ use semel_testkit::{
     shop::{Shop, connect},
     until,
 };
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream},
+    sync::watch,
+};
 use tokio_postgres::types::Type;
 
 #[derive(Clone, Default)]
@@ -144,6 +149,40 @@ async fn a_dropped_step_or_a_panic_ends_the_attempt_and_the_worker_goes_on() {
     until("the worker", async || done.count() == 1).await;
     function.call("k", "ann", ()).await.unwrap();
     assert!(client.close_within(Duration::from_secs(30)).await);
+}
+
+#[tokio::test]
+async fn a_worker_leaves_a_node_that_has_frozen() {
+    let (node, relay) = (TestNode::start().await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let (endpoints, is_frozen) =
+        ([relay.local_addr().unwrap().to_string(), node.endpoint()], watch::Sender::new(false));
+    let (address, frozen) = (node.endpoint().replace("http://", ""), is_frozen.subscribe());
+    tokio::spawn(async move {
+        while let Ok((mut near, _)) = relay.accept().await {
+            let (mut far, mut frozen) = (TcpStream::connect(&address).await.unwrap(), frozen.clone());
+            tokio::spawn(async move {
+                tokio::select! {
+                    _ = copy_bidirectional(&mut near, &mut far) => return,
+                    _ = frozen.wait_for(|is_frozen| *is_frozen) => {}
+                }
+                std::future::pending::<()>().await;
+            });
+        }
+    });
+    let worker = Client::builder().endpoints(endpoints);
+    let (worker, mails) = (worker.connect().await.unwrap(), Calls::default());
+    let define = |client: &Client| {
+        let mails = mails.clone();
+        client.durable("f", async move |steps, (): ()| Ok(steps.once("mail", || mails.add()).await?)).unwrap()
+    };
+    define(&worker);
+    worker.start_worker();
+    // With one endpoint, three waits would outlast `until`.
+    let answers = async || node.metric(r#"semel_requests_total{method="Due",answer="ok"}"#).await;
+    until("short waits", async || answers().await > Some(3)).await;
+    is_frozen.send_replace(true);
+    define(&node.client().await).start("k", "ann", ()).await.unwrap();
+    until("the worker has moved on", async || mails.count() == 1).await;
 }
 
 #[tokio::test]

@@ -12,7 +12,7 @@ from .._http.contract.failures import note_result_error
 from .._transport.bridge import resolved
 from .._transport.telemetry import code_of
 from .._values.counts import Counts
-from ..errors import Pending, Refused
+from ..errors import Pending, Refused, TimedOut
 from ..records import Answer
 from .host import Host
 
@@ -20,6 +20,10 @@ from .host import Host
 RESULT_PAUSE_S = 0.2
 #: How long a worker's request waits at the store. Some proxies end a request after 15 s.
 DUE_WAIT_MS = 12_000
+#: The same if the client knows several nodes. Only a missing answer shows that a node has frozen or is cut off.
+CLUSTER_WAIT_MS = 1500
+#: If that answer is this late, the client leaves the node.
+CLUSTER_MARGIN_S = 1.0
 
 _STATES: dict[str | None, str] = {
     "queued": "it is queued, and no attempt is running",
@@ -59,9 +63,14 @@ async def due(host: Host, query: Answer) -> Answer:
 
 async def wait_for_due(host: Host, query: Answer, is_wanted: Callable[[], bool], every_s: float) -> Answer | None:
     """Its failure says nothing about the store, and its time is no latency, so neither is recorded."""
-    body = {**query, "supports": _supports(host), "wait_ms": DUE_WAIT_MS}
-    until = time.monotonic() + DUE_WAIT_MS / 1000 + host.blocking.attempt_s
-    return await host.long_poll("/v1/due", body, until, is_wanted, every_s)
+    nodes, attempt_s = host.blocking.transport.nodes, host.blocking.attempt_s
+    wait_ms, margin_s = (CLUSTER_WAIT_MS, CLUSTER_MARGIN_S) if len(nodes) > 1 else (DUE_WAIT_MS, attempt_s)
+    body = {**query, "supports": _supports(host), "wait_ms": wait_ms}
+    try:
+        return await host.long_poll("/v1/due", body, time.monotonic() + wait_ms / 1000 + margin_s, is_wanted, every_s)
+    except TimedOut:
+        nodes.await_election()
+        raise
 
 
 async def result(host: Host, query: Answer, wait_ms: int) -> Answer:

@@ -15,6 +15,8 @@ from .sharing import Support
 ENDPOINTS_MAX = 32
 #: How long the client is content with any node after the leader could not be reached from where it is.
 LEADER_UNREACHABLE_S = 300.0
+#: The same after a node has fallen silent.
+ELECTION_S = 5.0
 
 
 def is_loopback(host: str) -> bool:
@@ -113,6 +115,11 @@ class Nodes:
         if node.told:
             with self._lock:
                 self._leader_unreachable_until = time.monotonic() + LEADER_UNREACHABLE_S
+
+    def await_election(self) -> None:
+        """Lets followers forward for a moment. Until they have elected another, they would name a silent leader."""
+        with self._lock:
+            self._leader_unreachable_until = max(self._leader_unreachable_until, time.monotonic() + ELECTION_S)
 
     def asks_for_leader(self) -> bool:
         """Whether a node that doesn't lead is to name the leader instead of forwarding."""

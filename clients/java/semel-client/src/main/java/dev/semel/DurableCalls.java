@@ -19,6 +19,10 @@ record DurableCalls(SemelClient client) {
     private static final Duration RETRY_DELAY = Duration.ofSeconds(1);
     /** How long a worker's request waits at the store. Some proxies end a request after 15 s. */
     private static final Duration DUE_WAIT = Duration.ofSeconds(12);
+    /** The same if the client knows several nodes. Only a missing answer shows that a node has frozen or is cut off. */
+    private static final Duration CLUSTER_WAIT = Duration.ofMillis(1500);
+    /** If that answer is this late, the client leaves the node. */
+    private static final Duration CLUSTER_MARGIN = Duration.ofSeconds(1);
 
     /** Says what the store's answer says about an open call. The reason is why this caller's attempt has ended. */
     static PendingException pending(String reason, JsonNode answer, boolean isAccepted, Throwable cause) {
@@ -74,7 +78,9 @@ record DurableCalls(SemelClient client) {
     }
 
     JsonNode waitForDue(ObjectNode query) throws InterruptedException {
-        return client.api().longPoll("due", withSupports(query), DUE_WAIT);
+        return client.api().knowsSeveralNodes()
+                ? client.api().longPoll("due", withSupports(query), CLUSTER_WAIT, CLUSTER_MARGIN)
+                : client.api().longPoll("due", withSupports(query), DUE_WAIT);
     }
 
     /** Asks again and again, because the node must answer within the time limit of one try. */

@@ -1,5 +1,6 @@
 package dev.semel;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.assertj.core.api.Assertions.assertThat;
 
 import dev.semel.DurableSlots.Call;
@@ -65,6 +66,25 @@ class DurableWorkerTest extends DurableFixture {
         assertThat(functions.finishDue(Duration.ZERO)).isZero();
         assertThat(functions.finishDue(HOUR)).isOne();
         assertThat(effects).containsExactly(0, 1, 2, 3, 4);
+    }
+
+    @Test
+    void aWorkerLeavesANodeThatHasFrozen() throws Exception {
+        try (FakeServer frozen = new FakeServer(exchange -> {
+            String body = new String(exchange.getRequestBody().readAllBytes(), UTF_8);
+            if (body.contains("wait_ms")) {
+                effects.add(body);
+            } else {
+                FakeServer.reply(exchange, 200, "{}");
+            }
+        })) {
+            deploy(Void.class, (steps, none) -> "done").start(null, "k", "ann");
+            connect(it -> it.endpoints(frozen.address(), Fixtures.KIT.endpoint()).apiCallAttemptTimeout(HOUR));
+            functions.register("checkout", Void.class, String.class, (steps, none) -> "" + effects.add("ran"));
+            functions.startWorker();
+            Fixtures.await(() -> effects.contains("ran"));
+            assertThat(effects.get(0).toString()).contains("\"wait_ms\":1500");
+        }
     }
 
     @Test

@@ -104,8 +104,22 @@ public final class Api {
 
     /** Makes one try of a call that waits. Its failure says nothing about the store, and its time is no latency. */
     public JsonNode longPoll(String verb, ObjectNode body, Duration wait) throws InterruptedException {
+        return longPoll(verb, body, wait, Duration.ofNanos(attemptNanos));
+    }
+
+    /** The same, where the answer may be late by {@code margin}. */
+    public JsonNode longPoll(String verb, ObjectNode body, Duration wait, Duration margin) throws InterruptedException {
         body.put("wait_ms", wait.toMillis());
-        return transport.exchange(verb, () -> body, Map.of(), wait.toNanos() + attemptNanos);
+        try {
+            return transport.exchange(verb, () -> body, Map.of(), wait.plus(margin).toNanos());
+        } catch (UnavailableException e) {
+            transport.endpoints().postponeLeaderProbe();
+            throw e;
+        }
+    }
+
+    public boolean knowsSeveralNodes() {
+        return transport.endpoints().size() > 1;
     }
 
     /** Each try gets only a part of the lease, which leaves time to try another node. */

@@ -59,6 +59,11 @@ public final class Endpoints {
         return nodes.size() > 1 && now - last > LEADER_PROBE_NANOS && lastProbe.compareAndSet(last, now);
     }
 
+    /** Until they have elected another, followers would name a leader that has fallen silent. */
+    void postponeLeaderProbe() {
+        lastProbe.set(System.nanoTime());
+    }
+
     void prefer(String leader) {
         for (int at = 0; at < nodes.size(); at++) {
             if (leader.equals(nodes.get(at).toString()) || leader.equals(nodes.get(at).getAuthority())) {

@@ -47,6 +47,10 @@ public final class Transport {
         }
     }
 
+    Endpoints endpoints() {
+        return endpoints;
+    }
+
     /** Unlike {@link #post}, it does not count a failure towards an outage. */
     JsonNode exchange(String verb, Supplier<JsonNode> body, Map<String, String> trace, long timeoutNanos)
             throws InterruptedException {
