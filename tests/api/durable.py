@@ -43,8 +43,8 @@ class Api:
 class Call:
     """A call of a durable function, in its latest attempt."""
 
-    def __init__(self, api: Api, operation: str = "checkout", **fields: Any) -> None:
-        self.api, self.key = api, str(uuid.uuid4())
+    def __init__(self, api: Api, operation: str = "checkout", key: str = "", **fields: Any) -> None:
+        self.api, self.key = api, key or str(uuid.uuid4())
         self.record = {"operation": operation, "key": self.key}
         self.claim = {"record": self.record, "fingerprints": PRINTS, "lease_ms": LEASE_MS, "steps": True}
         self.claim |= {"durable": True, "kept_request": ARGUMENTS, **fields}

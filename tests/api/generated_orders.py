@@ -93,6 +93,8 @@ class Order:
     steps: tuple[Step, ...]
     label: str
     is_stopped: bool = False
+    #: The steps and items that have had a verdict.
+    settled: set[str] = field(default_factory=set)
     key: str = field(init=False)
 
     def __post_init__(self) -> None:

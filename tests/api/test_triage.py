@@ -172,7 +172,7 @@ def test_each_offered_action_works_and_the_request_then_finishes(api: Api, box: 
         page = api.node.get("/console/overview").text
         assert f">{held:,} requests need a person" in page and f">{finishing + retried:,} await a retry or" in page
         table = box.in_terminal("list", "--state=indeterminate", "--all")
-        assert f"Needs a person: {held}\n" in table and f"Finishing by itself: {finishing}\n" in table
+        assert f"Held: {held}\n" in table and f"Running or being retried: {finishing}\n" in table
         assert f"Awaits a retry: {retried}\n" in table
         assert box.run("list", "--count").stdout.split()[-2] == str(held + finishing + retried)
         list(pool.map(play, range(len(orders))))

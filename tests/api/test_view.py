@@ -32,7 +32,7 @@ TOKENS = {
     "narrow": "reconcile",
 }
 ENDINGS = {"ok": "completed", "declined": "refused"}
-OPEN = {"finishing", "on hold", "waiting"}
+OPEN = {"finishing", "failing", "waits for its call", "waiting"}
 
 
 @dataclass(frozen=True)
@@ -53,18 +53,18 @@ def rows_of(steps: tuple[Step, ...], events: dict[str, str], depth: int = 1) -> 
         event = events[step.shown]
         if step.inside:
             inside = list(rows_of(step.inside, events, depth + 1))
-            is_held = any(row.state == "needs a person" for row in inside)
-            yield Row(depth, step.name, ENDINGS.get(event, "needs a person" if is_held else None))
+            is_held = any(row.state == "held" for row in inside)
+            yield Row(depth, step.name, ENDINGS.get(event, "held" if is_held else None))
             yield from inside
         elif step.kind == "each":
             items = {f"{step.name}/{item}": events.get(f"{step.name}/{item}") for item in ITEMS}
             done, declined, held = ([*items.values()].count(one) for one in ("ok", "declined", "timeout"))
             counts = f"{done} done, {declined} declined, {held} held"
             yield Row(depth, step.name, ENDINGS.get(event, "items held" if held else None), counts=counts)
-            yield from (Row(depth + 1, name, "needs a person") for name, one in items.items() if one == "timeout")
+            yield from (Row(depth + 1, name, "held") for name, one in items.items() if one == "timeout")
         else:
             is_held = event == "asks" or (step.kind == "once" and event in ("timeout", "optional", "crash"))
-            yield Row(depth, step.shown, ENDINGS.get(event, "needs a person" if is_held else None), event == "down")
+            yield Row(depth, step.shown, ENDINGS.get(event, "held" if is_held else None), event == "down")
 
 
 class Truth:
@@ -72,13 +72,13 @@ class Truth:
         events = order.events()
         self.rows, self.ending = list(rows_of(order.steps, events)), ENDINGS.get(events[""])
         self.held_items = [row for row in self.rows if re.match(r"each\d+/", row.name)]
-        self.is_held = order.is_stopped or any(row.state == "needs a person" for row in self.rows if row.depth == 1)
+        self.is_held = order.is_stopped or any(row.state == "held" for row in self.rows if row.depth == 1)
         self.is_stopped, self.step_name = order.is_stopped, order.step_name
 
     def check_state(self, shown: str, sees_steps: bool = True) -> None:
         words = set(shown.split(", "))
         assert words & {*ENDINGS.values(), "finished"} == {self.ending} - {None}, shown
-        assert bool(words & {"needs a person", "stopped"}) == self.is_held, shown
+        assert bool(words & {"held", "stopped"}) == self.is_held, shown
         assert ("stopped" in words) == self.is_stopped, shown
         assert self.is_held or ("items held" in words) == bool(self.held_items and sees_steps), shown
 
@@ -130,7 +130,7 @@ class Person:
 
     def check_command(self, order: Order, truth: Truth) -> None:
         story, advice = self.get(order)
-        assert len((story + advice).splitlines()) <= 15 and "secret" not in story + advice, story + advice
+        assert len((story + advice).splitlines()) <= 20 and "secret" not in story + advice, story + advice
         assert "semel.call" not in story, story
         title, *lines = story.splitlines()
         assert title.startswith(f"order order={order.label}: ")
@@ -161,7 +161,14 @@ class Person:
         for row in page.partition('id="steps"')[2].partition("</table>")[0].split("<tr>")[2:]:
             name, state, note = row.split("</td>")[:3]
             depth = int(re.findall(r'data-depth="(\d)"', name)[0])
-            rows.append((depth, text_of(name).removesuffix(" (optional)"), states_in(state), text_of(note)))
+            rows.append(
+                (
+                    depth,
+                    text_of(name.partition("</div>")[0]).removesuffix(" (optional)"),
+                    states_in(state),
+                    text_of(note),
+                )
+            )
         if self.name == "narrow":
             names = {name for _, name, _, _ in rows} | set(re.findall(r"</time></span> ([^<]*) <strong>", page))
             assert names <= {"The request", "reserve", "another call"}, names
@@ -170,7 +177,16 @@ class Person:
         events = re.findall(r"UTC</time></span> ([^<]*) <strong>(completed|refused|finished)<", page)
         ended = {row.name: row.state for row in truth.rows if row.state in ENDINGS.values()}
         ended |= {"The request": truth.ending} if truth.ending else {}
-        assert {order.step_name(unescape(name)): word for name, word in events} == ended
+        ended |= {
+            name: ENDINGS[event] for name, event in order.events().items() if name in order.settled and event in ENDINGS
+        }
+        # A step of an inner call has its full name.
+        names = [
+            re.sub(r"^(?:step|item) (.*?) of call\d+.* in order order=.*", r"\1", unescape(name)) for name, _ in events
+        ]
+        assert {
+            order.step_name(name.replace("\u02cb", "`")): word for name, (_, word) in zip(names, events, strict=True)
+        } == ended
         for link in re.findall(r'data-depth="1"><a href="/console/record\?([^"]+)', page):
             inner = request(f"{self.url}/console/record?{unescape(link)}", headers=self.cookie).text
             assert f"Part of order order={order.label}" in text_of(inner)
@@ -184,9 +200,13 @@ class Person:
         assert sum("(in order order=" in row for row in rows) == items
         assert self.box.run("list", "--needs-person", "--count", **self.env).stdout.split()[-2] == str(count)
         listed = self.box.run("list", "--operation=order", "--all", **self.env).stdout.splitlines()[1:]
-        assert {row.split()[3]: row.split()[0] for row in listed} == {
-            key: truth.ending or "indeterminate" for key, truth in truths.items()
-        }
+        states = {row.split()[3]: row.split()[0].replace("_", " ") for row in listed}
+        assert states.keys() == truths.keys()
+        for key, truth in truths.items():
+            if truth.ending:
+                assert states[key] == truth.ending
+            else:
+                truth.check_state(states[key])
         assert f">{count or 'No'} request" in self.page("overview") and "lease_lapsed</a>" not in self.page("overview")
         queue = self.page("queue")
         sections = dict(re.findall(r'(?s)<section id="(\w+)">(.*?)</section>', queue))
@@ -288,11 +308,14 @@ class Scene:
         if not commands:
             return
         command = self.chance.choice(commands)
+        assert "--version=" in command or command.startswith("semel wake"), command
         support.run(command)
         words = shlex.split(command)
         if words[1] == "resolve":
             event = {"--completed": "ok", "--declined": "declined", "--no-effect": "down"}[words[3].partition("=")[0]]
-            order.note(order.step_name(words[2].removeprefix("--step=")), event)
+            name = order.step_name(words[2].removeprefix("--step="))
+            order.note(name, event)
+            order.settled.add(name)
         elif words[1] == "continue":
             order.is_stopped = False
             for name in [name for name, event in events.items() if event == "asks"]:
@@ -394,7 +417,7 @@ def test_a_call_that_fails_on_a_verdict_gets_the_command_that_corrects_it(box: S
         call.reach("ship")
         call.fail()
     shown = box.run("get", "checkout", call.key)
-    assert "needs a person" in shown.stdout and "the value in that verdict may be wrong" in shown.stdout
+    assert "held" in shown.stdout and "the value in that verdict may be wrong" in shown.stdout
     box.run("-c", f"{SEMEL} {re.findall('Correct it: +semel (.*)', shown.stderr)[0]}", binary="/bin/sh")
     assert "DH 1" in box.run("get", "checkout", call.key, "--step=ship", "--with-outcome").stdout
 
@@ -468,6 +491,19 @@ def test_the_commands_call_a_refusal_refused(box: Sandbox, api: Api) -> None:
     name = ["checkout", call.key, "--step=ship"]
     for command in (["resolve", "--declined=null", "--evidence=asked"], ["get", "--details"]):
         assert re.search("^state +refused$", box.run(*command, *name).stdout, re.MULTILINE), command
+
+
+def test_a_person_appears_under_the_note_of_their_token(box: Sandbox) -> None:
+    node = start_with_tokens(box, {"app": TOKENS["app"]})
+    env, app = {"SEMEL_ENDPOINT": node.url, "SEMEL_TOKEN": token("app")}, Api(node, token("app"))
+    alice = app("token/create", permissions=["reconcile"], operations=["*"], note="Alice")["token"]
+    record = {"operation": "payout", "key": "k"}
+    app("suspend", record=record, fence=app("claim", record=record, request=1)["fence"])
+    box.run("investigate", "payout", "k", **env | {"SEMEL_TOKEN": alice})
+    shown = box.run("get", "payout", "k", "--details", **env)
+    assert re.search(r"reserved +Alice \(token", shown.stdout) and re.search(r"Alice .* is checking", shown.stderr)
+    page = text_of(Person(node, "app").page("record", **record))
+    assert "reserved by Alice (token" in page and "Reserved byAlice (token" in page
 
 
 def test_describe_is_bounded_and_leaves_out_what_does_not_exist(api: Api) -> None:

@@ -122,7 +122,7 @@ def test_a_contradicted_call_is_explained_and_continued(api: Api, box: Sandbox) 
     call.fail()
     assert call.read()["held"] == "contradicted" and gauges(api)["held_requests"] == 1
     shown = box.run("get", "checkout", call.key)
-    assert "may have happened twice" in shown.stdout and "semel continue --reason" in shown.stderr
+    assert "may have happened twice" in shown.stdout and "semel continue --version" in shown.stderr
     assert "may have happened twice" in page(api, call) and 'value="continue"' in page(api, call)
     box.run("continue", "checkout", call.key, "--reason=the second parcel is cancelled")
     assert "held" not in call.read() and "held_requests" not in gauges(api)

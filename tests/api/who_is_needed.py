@@ -134,7 +134,7 @@ class Places:
         table = self.box.in_terminal("list", "--state=indeterminate", "--all", "--page-size=1000", *self.client)
         # A table of nothing else has no heading.
         alone = (len(self.acme.requests), table if self.acme.requests else "")
-        count, rows = [*re.findall(r"(?s)Needs a person: (\d+)\n(.*?)(?:\n\n|\Z)", table), alone][0]
+        count, rows = [*re.findall(r"(?s)Held: (\d+)\n(.*?)(?:\n\n|\Z)", table), alone][0]
         assert (int(count), self.keys_in(rows)) == (len(self.acme.requests), sorted(self.acme.requests)), rows
 
     def keys_in(self, table: str) -> list[str]:

@@ -96,12 +96,28 @@ def test_an_item_that_never_has_an_effect_can_be_declined(mailing, box):
     mailing.faults = {3: fail(semel.NoEffect("the mailbox is gone"))}
     assert mailing.attempt() is None
     shown = box.run("get", *NAME, "--step=mail/3").stdout
-    assert ": on hold\nIt has had no effect" in shown and "may have" not in shown
+    assert "mail/3: failing\nIt has failed without an effect" in shown and "may have" not in shown
     [advised] = mailing.advice("--step=mail/3")
     assert advised[:2] == ["resolve", "--declined=null"]
     box.run("resolve", *NAME, "--step", "mail/3", "--declined", "--evidence=no such user")
     assert until(mailing.attempt, "the mailing") == [9, 1]
     assert mailing.sent == [0, 1, 2, 4, 5, 6, 7, 8, 9]
+
+
+def test_a_mailing_names_each_failing_item_and_the_command_that_declines_it(mailing, box):
+    mailing.faults = dict.fromkeys([3, 6], fail(semel.NoEffect("the mailbox is gone"))) | {8: fail(TimeoutError())}
+    assert mailing.attempt() is None
+    shown = box.run("get", *NAME).stdout
+    assert "2 of its items fail" in shown and "It finishes once" not in shown and "1 held, 2 failing" in shown
+    assert sorted(re.findall(r"mail/(\d) +failing +the mailbox is gone", shown)) == ["3", "6"]
+    box.run(*next(words for words in mailing.advice() if "--completed" in words))
+    shown = box.run("get", *NAME).stdout
+    assert "newsletter may: failing" in shown and "check that" not in shown, shown
+    advised = mailing.advice()
+    assert sorted(words[1:3] for words in advised) == [[f"--step=mail/{user}", "--declined=null"] for user in (3, 6)]
+    for words in advised:
+        box.run(*words)
+    assert until(mailing.attempt, "the mailing") == [8, 2]
 
 
 def test_a_mailing_is_one_row(mailing):

@@ -89,7 +89,7 @@ def test_get_and_list_say_what_happens_next(cli):
     fence = cli.box.json("claim", cli.operation, "held", SEMEL_SERVICE="")["fence"]
     cli.box.run("suspend", cli.operation, "held", "--fence", fence)
     at = cli.record()["next_at"]
-    shown = dict(re.findall(r"(.+?)  +(.*)", cli("get", "--with-outcome").stdout))
+    shown = dict(re.findall(r"(.+?)  +(.*)", cli("get", "--with-outcome", "--details").stdout))
     expected = {"service": "shop", "attempt": "1", "next": "retry", "next at": at, "kept request": '{"amount":5}'}
     assert expected.items() <= shown.items()
     for service, cells in [("sh*", f" k .* shop +resend from {at}"), ("", " held .* resolve")]:

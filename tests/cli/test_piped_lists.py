@@ -20,7 +20,7 @@ def names(box, *command):
     """As `awk 'NR > 1 { print $3, $4 }'`."""
     headings, *rows = (line.split() for line in box.run(*command).stdout.splitlines())
     assert headings[:4] == ["STATE", "SINCE", "OPERATION", "KEY"]
-    assert all(row and row[0] in ("indeterminate", "in_progress", "completed") for row in rows), rows
+    assert all(row and row[0] in ("held", "in_progress", "completed") for row in rows), rows
     return sorted(tuple(row[2:4]) for row in rows)
 
 
@@ -43,8 +43,8 @@ def test_a_pipe_gets_headings_and_rows_whatever_the_store_holds(queue):
         for command in commands:
             assert names(queue.box, *command) == sorted(expected), command
     for command in commands:
-        assert re.findall(r"(?m)^(Needs a person|Finished): \d$", queue.box.in_terminal(*command)) == [
-            "Needs a person",
+        assert re.findall(r"(?m)^(Held|Finished): \d$", queue.box.in_terminal(*command)) == [
+            "Held",
             "Finished",
         ]
 

@@ -72,7 +72,7 @@ class Terminal(unittest.TestCase):
 
     def test_labels_are_printed_as_given(self) -> None:
         self.semel("claim", "charge", "labels", "--label", "data=YWJj", "--label", "order_id=7")
-        self.assertRegex(self.semel("get", "charge", "labels"), r"labels data +YWJj\nlabels order_id +7\n")
+        self.assertRegex(self.semel("get", "charge", "labels", "--details"), r"labels data +YWJj\nlabels order_id +7\n")
 
     def test_errors_in_files_have_a_line_and_column(self) -> None:
         request = self.write("request.json", '{\r\n  "é": oops\r\n}')

@@ -28,7 +28,6 @@ pub(super) fn timeline(events: &[Event]) -> Html {
                         @if let Some(name) = &event.name { (name) " " }
                         strong { (event.what) }
                         @if let Some(actor) = &event.actor { " by " (actor) }
-                        @if let Some(fence) = event.fence { span.hint { ", fence " (fence.0) } }
                         @if let Some(detail) = &event.detail { div { (detail) } }
                     }
                 }

@@ -4,7 +4,7 @@ use maud::{Html, ToHtml, html};
 use semel_api::service::{
     answer::Record,
     describe::{
-        entry::{Entry, own_labels},
+        entry::{Entry, Status, own_labels},
         view::View,
     },
     identity::users::looks_hashed,
@@ -70,7 +70,16 @@ pub(super) fn state(state: StateWord) -> Html {
 pub(super) fn badges(entry: &Entry) -> Html {
     html! {
         @if let Some(ending) = entry.ending.filter(|ending| *ending != entry.status) { (badge(ending.as_str())) " " }
-        (badge(entry.status.as_str()))
+        strong.state data-state=(tone(entry)) { (entry.state_name()) }
+    }
+}
+
+/// The word by which the style sheet colours an entry's state.
+pub(super) fn tone(entry: &Entry) -> &'static str {
+    match entry.status {
+        _ if entry.is_shown_as_failing() => "failing",
+        Status::Abandoned => Status::NeedsPerson.as_str(),
+        status => status.as_str(),
     }
 }
 

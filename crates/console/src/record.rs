@@ -2,7 +2,7 @@
 
 use maud::{Html, html};
 use semel_api::{
-    auth::{Caller, Method},
+    auth::{Caller, Method, People},
     http::admin::Observed,
     service::{
         Calls,
@@ -31,7 +31,7 @@ use super::{
     content,
     form::Form,
     history,
-    html::{badges, fact, labels, next, outer_link, sentence, state, timestamp},
+    html::{badges, fact, labels, next, outer_link, relative, sentence, state, timestamp},
     page::Page,
     requests::request_id,
     session::Session,
@@ -76,7 +76,12 @@ impl<C: Calls, O: Observed> Console<C, O> {
     ) -> Result<(), Refusal> {
         let (caller, now) = (&*session.caller, self.node.time());
         let Some(view) = self.views(caller, vec![id], Detail::Contents).await?.pop() else {
-            return freed(id, &self.events_of(caller, id).await?, page);
+            let mut events = self.events_of(caller, id).await?;
+            for event in &mut events {
+                event.actor = event.actor.as_deref().map(|actor| session.people.name(actor));
+                event.detail = event.detail.as_deref().map(|text| session.people.named_in(text));
+            }
+            return freed(id, &events, page);
         };
         let (subject, request) = (view.subject(), view.record());
         let mut forms = html! {};
@@ -90,9 +95,13 @@ impl<C: Calls, O: Observed> Console<C, O> {
         }
         page.title("Request");
         page.push(html! {
-            h1.prose { (subject.name) " " (labels(own_labels(request))) }
+            h1.prose { (subject.name) " " (labels(own_labels(request))) (key_without_labels(subject)) }
             (outer_link(&view))
             p.prose id="summary" { (badges(subject)) " " (sentence(&view.summary())) }
+            (cause(&view, now))
+            @if let Some(advice) = view.advice.iter().find(|advice| !advice.text.is_empty()).filter(|it| !it.is_warning) {
+                @if view.entries.len() == 1 { p.prose id="next-step" { (sentence(&advice.text)) } }
+            }
             @for advice in view.advice.iter().filter(|advice| advice.is_warning) { p.notice.prose { (sentence(&advice.text)) } }
             div.columns {
                 section {
@@ -102,15 +111,16 @@ impl<C: Calls, O: Observed> Console<C, O> {
                         p.hint { "The results and the timeline cover " (DETAILED_MAX) " steps. For another, use " code { "semel get --step" } "." }
                     }
                     (contents(request))
-                    details.card open[!request.recovery.has_steps] {
+                    details.card id="details" {
                         summary { "Details" }
                         dl {
                             (names(&request.id))
                             @if let Some(answer) = history::last_answer(subject, now) { (fact("Last answer", answer)) }
-                            (facts(&view, now))
+                            (facts(&view, &session.people, now))
                         }
                     }
                     (history::timeline(&view.timeline()))
+                    @if view.may_lack_items { p.hint { "The timeline may lack some settled items. The audit log, under Events, has every verdict." } }
                 }
                 @if !forms.clone().into_string().is_empty() { section id="actions" { (forms) } }
             }
@@ -201,11 +211,32 @@ fn freed(id: &RecordId, events: &[HistoryEvent], page: &mut Page) -> Result<(), 
     Ok(())
 }
 
+/// The key, if nothing else tells a request from the others of its operation.
+fn key_without_labels(subject: &Entry) -> Html {
+    let is_needed = subject.kind == Kind::Request && own_labels(&subject.record).next().is_none();
+    html! { @if is_needed { code { (subject.record.id.key.as_str()) } } }
+}
+
+/// What has gone wrong, and what somebody has found out since.
+fn cause(view: &View, now: Time) -> Html {
+    html! {
+        @if let Some(note) = view.note() {
+            p.prose id="cause" {
+                strong { "What happened: " } (note)
+                @if view.focus().record.state == StateWord::Indeterminate { span.hint { " (" (relative(view.focus().record.since, now)) ")" } }
+            }
+        }
+        @if let Some(answer) = history::last_answer(view.subject(), now).filter(|_| view.subject().is_held()) {
+            p.prose { strong { "Last answer: " } (answer) }
+        }
+    }
+}
+
 /// What a call waits for, and until when.
 fn waiting(view: &View, now: Time) -> Html {
     let Some(waiting) = &view.record().recovery.waiting else { return html! {} };
     let inner_call = |id: &RecordId| view.record().recovery.steps.iter().find(|it| it.record.id == *id)?.call.as_ref();
-    let steps: Vec<_> = waiting.steps.iter().map(|step| view.name_of(inner_call(step).unwrap_or(step))).collect();
+    let steps: Vec<_> = waiting.steps.iter().map(|step| view.title_of(inner_call(step).unwrap_or(step))).collect();
     html! {
         h2 { "Waiting" }
         dl.card id="waiting" {
@@ -260,7 +291,7 @@ fn names(id: &RecordId) -> Html {
     }
 }
 
-fn facts(view: &View, now: Time) -> Html {
+fn facts(view: &View, people: &People, now: Time) -> Html {
     let record = view.record();
     let times = [
         ("Since", Some(record.since)),
@@ -286,7 +317,7 @@ fn facts(view: &View, now: Time) -> Html {
             }
         }
         @if let Some(investigation) = &record.investigation {
-            dt { "Reserved by" } dd { (investigation.actor) " until " (timestamp(investigation.deadline)) }
+            dt { "Reserved by" } dd { (people.name(&investigation.actor)) " until " (timestamp(investigation.deadline)) }
         }
         @if let Some(point) = &record.checkpoint {
             dt { "Last checkpoint" }

@@ -9,7 +9,7 @@ use semel_api::service::describe::{
 use super::{
     content,
     form::address,
-    html::{self, badges},
+    html::{self, badges, tone},
 };
 
 /// The most steps that a row names.
@@ -26,8 +26,8 @@ pub(super) fn glance(view: &View) -> Html {
         @if count > 0 {
             ol.glance {
                 @for step in &named {
-                    @let status = step.status.as_str();
-                    li data-state=(status) title=(status.replace('_', " ")) { (step.record.id.operation.as_str()) }
+                    @let name = if step.kind == Kind::InnerCall { &step.title } else { step.record.id.operation.as_str() };
+                    li data-state=(tone(step)) title=(step.state_name()) { (name) }
                 }
                 @if named.len() < count { li.hint { (count) " steps in all" } }
             }
@@ -41,8 +41,12 @@ pub(super) fn table(view: &View) -> Html {
         let id = &entry.record.id;
         let name = html! {
             div.operation data-depth=(entry.depth.min(DEPTH_MAX)) {
-                @if entry.kind == Kind::InnerCall { a href=(address("/console/record", id)) { (entry.name) } } @else { (entry.name) }
+                @if entry.kind == Kind::InnerCall { a href=(address("/console/record", id)) { (entry.title) } } @else { (entry.title) }
                 @if entry.is_optional { span.hint { " (optional)" } }
+            }
+            // A narrow screen shows each row by itself.
+            @if let Some(call) = entry.request.as_ref().filter(|call| **call != view.record().id && entry.ending.is_none()) {
+                div.hint.operation data-depth=(entry.depth.min(DEPTH_MAX)) { "of " (view.full_name_of(call)) }
             }
         };
         let details = html! {

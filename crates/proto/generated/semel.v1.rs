@@ -3188,7 +3188,7 @@ pub struct View {
     #[prost(string, tag = "10")]
     pub steps: ::prost::alloc::string::String,
     /// Its steps in the order in which they began. An inner call is followed by its own steps, and a step by up to 3 held
-    /// items. From 512 entries on, inner calls have no steps.
+    /// and 3 failing items. From 512 entries on, inner calls have no steps.
     #[prost(message, repeated, tag = "11")]
     pub entries: ::prost::alloc::vec::Vec<ViewEntry>,
     /// What has happened to it and to 32 of its entries, oldest first. Requires the permission for `History`.
@@ -3203,6 +3203,12 @@ pub struct View {
     /// What the credential's holder can do now, the most urgent first.
     #[prost(message, repeated, tag = "15")]
     pub advice: ::prost::alloc::vec::Vec<Advice>,
+    /// What people call its state, such as `held` or `failing`.
+    #[prost(string, tag = "16")]
+    pub state_name: ::prost::alloc::string::String,
+    /// What names it anywhere, with the names of steps in backticks.
+    #[prost(string, tag = "17")]
+    pub full_name: ::prost::alloc::string::String,
 }
 impl ::prost::Name for View {
     const NAME: &'static str = "View";
@@ -3245,6 +3251,15 @@ pub struct ViewEntry {
     /// As in `Record`.
     #[prost(string, tag = "9")]
     pub downstream_key: ::prost::alloc::string::String,
+    /// As in `View`.
+    #[prost(string, tag = "10")]
+    pub state_name: ::prost::alloc::string::String,
+    /// As in `View`. No other entry has the same.
+    #[prost(string, tag = "11")]
+    pub full_name: ::prost::alloc::string::String,
+    /// Its name, and for an inner call the labels that tell it from the others.
+    #[prost(string, tag = "12")]
+    pub title: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ViewEntry {
     const NAME: &'static str = "ViewEntry";
@@ -3297,6 +3312,12 @@ pub struct Advice {
     /// The choices.
     #[prost(message, repeated, tag = "2")]
     pub commands: ::prost::alloc::vec::Vec<AdvisedCommand>,
+    /// The full name of what it is about.
+    #[prost(string, tag = "3")]
+    pub subject: ::prost::alloc::string::String,
+    /// What to put in the place of the commands' words in capitals, if that is not plain.
+    #[prost(string, optional, tag = "4")]
+    pub hint: ::core::option::Option<::prost::alloc::string::String>,
 }
 impl ::prost::Name for Advice {
     const NAME: &'static str = "Advice";
@@ -3315,7 +3336,7 @@ pub struct AdvisedCommand {
     /// When to choose it.
     #[prost(string, tag = "1")]
     pub meaning: ::prost::alloc::string::String,
-    /// The command, without the tenant and the record's name.
+    /// The command, without the tenant and the record's name. A decision has the version that the view shows.
     #[prost(string, tag = "2")]
     pub text: ::prost::alloc::string::String,
     /// The record whose name follows.

@@ -38,10 +38,10 @@ pub(crate) struct Get {
     /// A step of that request or of a call inside it, by its name. One in a loop, or an item, is NAME/ID.
     #[arg(long, value_name = "NAME")]
     step: Option<String>,
-    /// Include the recorded outcome, or the kept request of an open record.
+    /// Include the recorded outcome, or the kept request of an unfinished one.
     #[arg(long)]
     with_outcome: bool,
-    /// Show every field, step and event of a request with steps, and not only a summary.
+    /// Show every field, step and event, and not only a summary.
     #[arg(long, conflicts_with = "json")]
     details: bool,
     #[command(flatten)]
@@ -56,23 +56,18 @@ impl Get {
         members.flag("with_outcome", self.with_outcome);
         let node = Node::of(&self.connection)?;
         let answer = node.post("/v1/get", &members.json(), 0)?;
-        let is_told = !self.connection.json && !self.details && view::has_story(&answer.json);
-        if !is_told {
-            print(&self.connection, &answer);
-        }
         if self.connection.json {
+            print(&self.connection, &answer);
             return Ok(());
         }
         let view = view::of(&node, &answer.json)?.context("the key has just been freed; see `semel history`")?;
         let naming = Naming { tenant: tenant.as_deref(), label: label.as_deref().filter(|_| self.step.is_none()) };
-        if is_told {
+        if self.details {
+            naming.tell_all(&view, &answer.json);
+        } else {
             let names = ["kept_request", "waiting", "outcome"].into_iter().filter(|_| self.with_outcome);
             let contents = Json::object(names.filter_map(|name| Some((name, answer.json.member(name)?.clone()))));
             naming.tell(&view, &show::answer(&contents));
-        } else if self.details {
-            naming.tell_all(&self.connection, &view);
-        } else {
-            naming.advise(&self.connection, &view);
         }
         Ok(())
     }
@@ -115,10 +110,10 @@ pub(crate) struct List {
     #[command(flatten)]
     filters: Filters,
     /// Count the requests of all pages by operation, service and reason, or with --json the records. The default state is
-    /// then indeterminate.
+    /// then `indeterminate`.
     #[arg(long, conflicts_with_all = ["csv", "cursor"])]
     count: bool,
-    /// Write all pages as CSV, with a column for verdicts. The default state is then indeterminate.
+    /// Write all pages as CSV, with a column for verdicts. The default state is then `indeterminate`.
     #[arg(long, conflicts_with_all = ["json", "cursor"])]
     csv: bool,
     /// Print a row for each record, also for each step, with its fence and version. `semel resolve` takes its OP and KEY.

@@ -150,9 +150,10 @@ pub(crate) fn is_piped() -> bool {
     !io::stdout().is_terminal()
 }
 
-/// How a record has ended, or else its state.
+/// How a record has ended, or else the name of its state. A pipe gets one word, so that a script can count columns.
 fn state(view: &Json) -> String {
-    view.member("ending").and_then(Json::as_str).map_or_else(|| member(view, "record.state"), str::to_owned)
+    let name = member(view, if view.member("ending").is_some() { "ending" } else { "state_name" });
+    if is_piped() { name.replace(' ', "_") } else { name }
 }
 
 fn record_row(view: &Json) -> Vec<String> {

@@ -67,6 +67,10 @@ impl Subject {
         if named.len() == 1 {
             return Ok(named.remove(0));
         }
+        let entries = view.iter().flat_map(|view| elements(view, "entries")).collect::<Vec<_>>();
+        if let Some(choices) = choices(&entries, &named) {
+            return Err(anyhow!("several inner calls have the step `{step}`; name one of them: {choices}").into());
+        }
         let all = view.map(|view| member(&view, "steps")).filter(|all| !all.is_empty());
         Err(anyhow!(
             "--step must name exactly one of the request's steps, which are: {}",
@@ -106,6 +110,15 @@ impl Subject {
             }
         }
     }
+}
+
+/// The inner calls that have these steps, each with its arguments. None unless there are several.
+fn choices(entries: &[&Json], steps: &[RecordName]) -> Option<String> {
+    let has_one = |call: &&&Json| steps.iter().any(|step| step.key.starts_with(&member(call, "downstream_key")));
+    let calls = entries.iter().filter(|entry| member(entry, "kind") == "call").filter(has_one);
+    let calls: Vec<_> =
+        calls.take(NAMED_MAX).map(|it| format!("{} is {}", member(it, "title"), arguments(it))).collect();
+    (calls.len() > 1).then(|| calls.join("; "))
 }
 
 /// Whether a step goes by this name, which may have its id or the start of that id's hash.

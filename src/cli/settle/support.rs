@@ -148,8 +148,8 @@ impl KeyName {
 #[derive(Debug, Args)]
 #[command(after_help = "Example: semel status 'POST /orders' 5d0c7a9e-41f3 --principal 42
 
-Prints not_started, in_progress, indeterminate, completed or cancelled. For a route, give the request's method and path,
-and the user's id as your application knows it.")]
+Prints `not_started`, `in_progress`, `indeterminate` (the outcome is unknown), `completed` or `cancelled`. For a route,
+give the request's method and path, and the user's id as your application knows it.")]
 pub(crate) struct Status {
     #[command(flatten)]
     key: KeyName,

@@ -12,9 +12,9 @@ use crate::cli::shared::{
 };
 
 /// The most lines of a view, with its advice, unless all are asked for.
-const LINES_MAX: usize = 15;
+const LINES_MAX: usize = 20;
 /// How many of them advice may take.
-const ADVICE_LINES_MAX: usize = 6;
+const ADVICE_LINES_MAX: usize = 9;
 
 /// The views of those of these records that exist.
 pub(crate) fn all(node: &Node, records: &[Json]) -> Result<Vec<Json>, Failure> {
@@ -34,11 +34,6 @@ fn ask(node: &Node, records: &[Json], is_detailed: bool) -> Result<Vec<Json>, Fa
     Ok(elements(&node.post("/v1/describe", &members.json(), 0)?.json, "views").to_vec())
 }
 
-/// Whether a record has steps or is one. A view tells more of those than their fields do.
-pub(crate) fn has_story(record: &Json) -> bool {
-    ["has_steps", "step_of", "step_count"].iter().any(|name| record.member(name).is_some())
-}
-
 /// Whether a view is of a call that waits for `continue --unknown-items`, or has one inside it. That advice comes first.
 pub(crate) fn has_unknown_items(view: &Json) -> bool {
     let commands = elements(view, "advice").first().map_or(&[][..], |advice| elements(advice, "commands"));
@@ -47,16 +42,16 @@ pub(crate) fn has_unknown_items(view: &Json) -> bool {
 
 /// How a view or an entry has ended, and how it is doing if that differs.
 fn state(entry: &Json) -> String {
-    let mut words = vec![member(entry, "ending"), member(entry, "status")];
+    let mut words = vec![member(entry, "ending"), member(entry, "state_name")];
     words.retain(|word| !word.is_empty());
     words.dedup();
-    words.join(", ").replace('_', " ")
+    words.join(", ")
 }
 
 fn name(entry: &Json) -> String {
     let indent = "  ".repeat(member(entry, "depth").parse::<usize>().unwrap_or(1).saturating_sub(1));
     let mark = if member(entry, "optional") == "true" { " (optional)" } else { "" };
-    format!("{indent}{}{mark}", member(entry, "name"))
+    format!("{indent}{}{mark}", member(entry, "title"))
 }
 
 /// An inner call's entry says how to ask for that call.
@@ -96,15 +91,17 @@ impl Naming<'_> {
             format!("  {:16} {}{tenant}{name}", member(command, "meaning") + ":", member(command, "text"))
         };
         let lines = |advice: &Json| {
-            let text = Some(member(advice, "text")).filter(|text| !text.is_empty());
-            text.into_iter().chain(elements(advice, "commands").iter().map(line)).collect()
+            let [text, subject, hint] = ["text", "subject", "hint"].map(|name| member(advice, name));
+            let text = if text.is_empty() { format!("For {subject}:") } else { text };
+            let commands = elements(advice, "commands").iter().map(line);
+            [text].into_iter().chain(commands).chain(Some(hint).filter(|hint| !hint.is_empty())).collect()
         };
         elements(view, "advice").iter().map(lines).collect()
     }
 
     /// Says on stderr what the state of a request means and what to do, unless it has ended well or is running.
     pub(crate) fn advise(self, connection: &Connection, view: &Json) {
-        if !connection.json && !matches!(member(view, "status").as_str(), "completed" | "in_progress") {
+        if !connection.json && !matches!(member(view, "state_name").as_str(), "completed" | "in progress") {
             eprintln!("\n{}", printable(&member(view, "summary")));
             self.advice(view).concat().iter().for_each(|line| eprintln!("{}", printable(line)));
         }
@@ -127,30 +124,56 @@ impl Naming<'_> {
             shown.extend(lines);
         }
         shown.extend(advice.next().map(|_| "There is more to do: add --details.".to_owned()));
-        let mut head = vec![format!("{}: {}", member(view, "title"), state(view)), member(view, "summary")];
-        head.extend(Some(member(view, "note")).filter(|note| !note.is_empty()));
-        head.push(match member(view, "outer_title") {
-            outer if outer.is_empty() => format!("Request: {}", arguments(view.member("record").unwrap_or(view))),
-            outer => format!("Part of: {outer}"),
-        });
+        let mut head = head(view);
+        let record = view.member("record").unwrap_or(view);
+        if record.member("step_of").is_none() {
+            head.push(format!("Request: {}", arguments(record)));
+        }
+        // A provider knows a request with steps by the keys of those.
+        if record.member("has_steps").is_none() {
+            head.push(format!("Since: {}", member(record, "since")));
+            head.extend(
+                view.member("ending")
+                    .is_none()
+                    .then(|| format!("Downstream key: {}", member(record, "downstream_key"))),
+            );
+        }
         head.iter().for_each(|line| println!("{}", printable(line)));
-        let room = LINES_MAX - head.len() - shown.len() - usize::from(!shown.is_empty());
+        let room = LINES_MAX.saturating_sub(head.len() + shown.len() + usize::from(!shown.is_empty()));
         print!("{}{contents}", steps(elements(view, "entries"), room));
         if !shown.is_empty() {
             eprintln!("\n{}", shown.iter().map(|line| printable(line)).collect::<Vec<_>>().join("\n"));
         }
     }
 
-    /// Prints all of a view, after the fields of its record.
-    pub(crate) fn tell_all(self, connection: &Connection, view: &Json) {
+    /// Prints all of a view, with the fields of its record after the summary.
+    pub(crate) fn tell_all(self, view: &Json, record: &Json) {
+        head(view).iter().for_each(|line| println!("{}", printable(line)));
+        let mut fields = record.clone();
+        if let Json::Object(members) = &mut fields {
+            members.iter_mut().filter(|(name, _)| name == "state").for_each(|(_, word)| *word = state(view).into());
+        }
+        print!("\n{}", show::answer(&fields));
         let row = |event| ["at", "name", "what", "actor", "detail"].map(|path| member(event, path)).to_vec();
         let events: Vec<_> = elements(view, "events").iter().map(row).collect();
         print!("{}", table(view));
         if !events.is_empty() {
             print!("\n{}", show::table_keeping(&["DETAIL"], &["AT", "STEP", "EVENT", "BY", "DETAIL"], &events));
         }
-        self.advise(connection, view);
+        let advice = self.advice(view).concat();
+        if !advice.is_empty() {
+            eprintln!("\n{}", advice.iter().map(|line| printable(line)).collect::<Vec<_>>().join("\n"));
+        }
     }
+}
+
+/// The lines that say what a view is of, and what has happened to that.
+fn head(view: &Json) -> Vec<String> {
+    let mut lines = vec![format!("{}: {}", member(view, "title"), state(view)), member(view, "summary")];
+    for (caption, name) in [("What happened", "note"), ("Part of", "outer_title")] {
+        lines.extend(view.member(name).map(|_| format!("{caption}: {}", member(view, name))));
+    }
+    lines
 }
 
 /// The entries in order, on at most this many lines. Completed ones give way first, starting with the deepest and the
@@ -162,8 +185,8 @@ fn steps(entries: &[Json], room: usize) -> String {
         let mut best = std::collections::BTreeMap::<usize, u8>::new();
         for (place, entry) in entries.iter().enumerate().rev() {
             let depth = member(entry, "depth").parse::<usize>().unwrap_or(1);
-            let own = match member(entry, "status").as_str() {
-                "needs_a_person" | "items_held" => 0,
+            let own = match member(entry, "state_name").as_str() {
+                "held" | "items held" | "failing" => 0,
                 "completed" | "finished" => 2,
                 _ => 1,
             };

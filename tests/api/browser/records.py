@@ -139,7 +139,7 @@ def check_colours(shop, shots, faint):
     browser = shop.browser
     shop.open("records")
     assert browser.script(SPLIT_WORDS) == []
-    assert set(shop.texts(".state")) == {"needs a person", "in progress", "completed", "refused"}
+    assert set(shop.texts(".state")) == {"held", "in progress", "completed", "refused"}
     for scheme in ("dark", "light"):
         browser.devtools("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
         colours = browser.script("return [...document.querySelectorAll('.state')].map(e => getComputedStyle(e).color)")

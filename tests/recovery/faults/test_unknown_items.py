@@ -97,6 +97,7 @@ class Mailing:
         shown = self.box.run(*arguments)
         text = shown.stdout + shown.stderr
         assert "A restore may have lost which of its items ran" in text and "a second time" in text, text
+        assert "waits for its outcome" not in text, text
         advised = [shlex.split(line) for line in re.findall(r"(?m)^  [A-Z][^:]+: +semel (continue .*)", text)]
         assert [words[1] for words in advised] == ["--unknown-items=run", "--unknown-items=hold"], text
         return dict(zip(["run", "hold"], advised, strict=True))

@@ -43,6 +43,11 @@ impl People {
         Self(Some(Arc::new(note)))
     }
 
+    /// Those with these tokens and notes.
+    pub(crate) fn of(notes: BTreeMap<TokenId, String>) -> Self {
+        Self::new(move |id| notes.get(id).cloned())
+    }
+
     /// An actor's name, such as `Alice (token 7kq2mx)`.
     pub fn name(&self, actor: &str) -> String {
         if actor == OPEN_ACTOR { "an anonymous user".to_owned() } else { self.named_in(actor) }
@@ -98,7 +103,8 @@ mod tests {
             people.named_in(&format!("open (found by token:{other}) (confirmed by token:{known})")),
             format!("open (found by token:{other}) (confirmed by Zoë (token aeaqca))")
         );
-        for actor in ["oidc:okta:ann", "file:billing", "token:", "token:äaaaaaaaaaaaaaä", &format!("token:{known}a")] {
+        for actor in ["oidc:okta:ann", "file:billing", "token:", "token:äaaaaaaaaaaaaaä", &format!("token:{known}a")]
+        {
             assert_eq!(people.name(actor), actor);
         }
     }

@@ -228,6 +228,7 @@ impl From<Record> for v1::Record {
             outer_call,
             held,
             lapses,
+            failing_ms: _,
             waiting,
             freeing,
             triage,

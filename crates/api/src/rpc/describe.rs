@@ -39,12 +39,14 @@ fn view(view: View, detail: Detail) -> v1::View {
         record: Some(record.into()),
         title: view.title(),
         status: subject.status.as_str().to_owned(),
+        state_name: subject.state_name().to_owned(),
+        full_name: subject.full_name.clone(),
         ending: subject.ending.map(|ending| ending.as_str().to_owned()),
         group: subject.status.group().as_str().to_owned(),
         summary: view.summary(),
         next: next.map(|(words, at)| at.iter().fold(words, |words, at| format!("{words} {}", at.text()))),
-        reason: Some(view.focus()).filter(|it| it.note().is_some()).and_then(|it| Some(it.record.reason.clone()?.0)),
-        note: subject.note(),
+        reason: view.focus().shown_reason().map(str::to_owned),
+        note: view.note(),
         steps: view.steps_line(),
         entries: view.entries[1..].iter().filter(|_| is_detailed).map(entry).collect(),
         events: if is_detailed { view.timeline().into_iter().map(event).collect() } else { Vec::new() },
@@ -61,6 +63,9 @@ fn entry(entry: &Entry) -> v1::ViewEntry {
         depth: u32::try_from(entry.depth).unwrap_or(u32::MAX),
         name: entry.name.clone(),
         status: entry.status.as_str().to_owned(),
+        state_name: entry.state_name().to_owned(),
+        full_name: entry.full_name.clone(),
+        title: entry.title.clone(),
         ending: entry.ending.map(|ending| ending.as_str().to_owned()),
         optional: entry.is_optional,
         note: entry.note(),
@@ -68,15 +73,15 @@ fn entry(entry: &Entry) -> v1::ViewEntry {
     }
 }
 
-fn event(Event { at, name, what, actor, fence: _, detail }: Event) -> v1::ViewEvent {
+fn event(Event { at, name, what, actor, detail }: Event) -> v1::ViewEvent {
     v1::ViewEvent { at: Some(time(at)), name, what: what.to_owned(), actor, detail }
 }
 
-fn advice(Advice { text, commands, is_warning: _ }: Advice) -> v1::Advice {
+fn advice(Advice { subject, text, commands, hint, is_warning: _ }: Advice) -> v1::Advice {
     let command = |Command { meaning, text, record }| v1::AdvisedCommand {
         meaning: meaning.to_owned(),
         text,
         record: record.map(Into::into),
     };
-    v1::Advice { text, commands: commands.into_iter().map(command).collect() }
+    v1::Advice { subject, text, commands: commands.into_iter().map(command).collect(), hint: hint.map(str::to_owned) }
 }

@@ -395,6 +395,8 @@ pub struct RecordRecovery {
     pub held: Option<&'static str>,
     /// For a call: the attempts in a row that have lapsed without a new result.
     pub lapses: Option<u32>,
+    /// For a call whose last attempt has failed: for how long it has kept failing, ms.
+    pub failing_ms: Option<u64>,
     /// For a step: it has asked for a person.
     pub has_asked: bool,
     /// Set for a call or a step that waits for an outcome.

@@ -262,7 +262,7 @@ impl Head {
     }
 
     /// R69 and R95: the released attempt at a step of an open call, or at an item.
-    pub(crate) fn released_step(&self) -> Option<&Freed> {
+    pub fn released_step(&self) -> Option<&Freed> {
         self.kept_attempt().filter(|freed| match self.stored {
             Stored::Trace { released, .. } if freed.terms.item().is_some() => released.is_some(),
             _ => matches!(self.stored, Stored::Trace { until: WHILE_OPEN, .. }),

@@ -6,7 +6,7 @@ use semel_core::id::RecordId;
 
 use super::entry::{Entry, Kind, Status};
 use crate::{
-    auth::{Caller, Method},
+    auth::{Caller, Method, People},
     service::{
         held::triage::Action,
         request::{is_link, route},
@@ -21,13 +21,20 @@ pub(super) const UNKNOWN_ITEMS: &str = "A restore may have lost which of its ite
     no more of them until you decide. If you run the unknown items, those that ran in the gap run a second time. If \
     you hold them, none runs until a person has settled it, as from the provider's export.";
 
+const RESPONSE_HINT: &str = "Retries get this response: its body in RESULT_FILE, a STATUS such as 201, and a TYPE such \
+    as application/json. If it has a Location, add --header Location=URL.";
+
 /// One thing to do.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Advice {
+    /// The [full name](Entry::full_name) of what it is about.
+    pub subject: String,
     /// What to find out first. It is empty if the view's summary says that.
     pub text: String,
     /// The choices.
     pub commands: Vec<Command>,
+    /// What to put in the place of the commands' words in capitals, if that is not plain.
+    pub hint: Option<&'static str>,
     /// Whether a page must show the text, because none of its forms says the same.
     pub is_warning: bool,
 }
@@ -107,21 +114,19 @@ pub(super) fn of(entries: &[Entry], caller: &Caller) -> Vec<Advice> {
         questions.chain(corrections(entries)).chain(continuations(entries)).chain(last_resorts(entries)).collect();
     if !may(Method::Resolve) && first.len() + decisions.len() > 0 {
         first.clear();
-        decisions = vec![Advice {
-            is_warning: true,
-            ..text("Settling it takes a token with the `reconcile` permission.".to_owned())
-        }];
+        let text = "Settling it takes a token with the `reconcile` permission.".to_owned();
+        decisions = vec![Advice { is_warning: true, ..about(subject, text, Vec::new()) }];
     }
     let mut all: Vec<_> = first.into_iter().chain(items).chain(decisions).take(ADVICE_MAX).collect();
     if subject.status == Status::Waiting && subject.kind == Kind::Request && may(Method::Wake) {
         let wake = command("Look again now", "semel wake".to_owned(), &subject.record.id);
-        all.push(Advice { commands: vec![wake], ..Advice::default() });
+        all.push(about(subject, String::new(), vec![wake]));
     }
     all
 }
 
-fn text(text: String) -> Advice {
-    Advice { text, ..Advice::default() }
+fn about(entry: &Entry, text: String, commands: Vec<Command>) -> Advice {
+    Advice { subject: entry.full_name.clone(), text, commands, ..Advice::default() }
 }
 
 fn command(meaning: &'static str, text: String, record: &RecordId) -> Command {
@@ -131,29 +136,40 @@ fn command(meaning: &'static str, text: String, record: &RecordId) -> Command {
 fn verdict(entry: &Entry, meaning: &'static str, flags: &str) -> Command {
     let step = entry.request.as_ref().map(|_| format!("--step={} ", quoted(&entry.name))).unwrap_or_default();
     let record = entry.request.as_ref().unwrap_or(&entry.record.id);
-    command(meaning, format!("semel resolve {step}{flags} --evidence=TEXT"), record)
+    command(
+        meaning,
+        format!("semel resolve {step}{flags} --version={} --evidence=TEXT", entry.record.version.0),
+        record,
+    )
+}
+
+fn continuation(call: &Entry, meaning: &'static str, flags: &str) -> Command {
+    let text = format!("semel continue {flags}--version={} --reason=TEXT", call.record.version.0);
+    command(meaning, text, &call.record.id)
 }
 
 fn held_items(step: &Entry) -> Advice {
     let text = format!("semel list --needs-person --operation={}", quoted(step.record.id.operation.as_str()));
-    Advice { commands: vec![Command { meaning: "The held items", text, record: None }], ..Advice::default() }
+    about(step, String::new(), vec![Command { meaning: "The held items", text, record: None }])
 }
 
 /// The verdicts on a record that is in question.
 fn question(entry: &Entry, caller: &Caller) -> Advice {
-    let (triage, it) = (&entry.record.recovery.triage, entry.phrase());
+    let (triage, it) = (&entry.record.recovery.triage, &entry.full_name);
     if let Some(other) = entry.record.investigation.as_ref().filter(|other| other.actor != caller.actor(None)) {
-        return text(format!("{} is checking {it}, and has reserved it until {}.", other.actor, other.deadline.text()));
+        let checker = People::default().name(&other.actor);
+        let text = format!("{} is checking {it}, and has reserved it until {}.", checker, other.deadline.text());
+        return about(entry, text, Vec::new());
     }
     let may_be_dropped = triage.offers(Action::Declined) && entry.is_optional && entry.is_passed_over();
     if may_be_dropped && entry.record.reason.as_ref().is_some_and(|reason| reason.0 == "unfinished") {
         let done = verdict(entry, "It is done", "--completed=RESULT_FILE");
         let commands = vec![done, verdict(entry, "Drop it", "--declined=null")];
-        return Advice {
-            text: format!("Decide whether {it} is still wanted. A later step may have undone it."),
+        return about(
+            entry,
+            format!("Decide whether {it} is still wanted. A later step may have undone it."),
             commands,
-            is_warning: false,
-        };
+        );
     }
     let (mut text, done) = match entry.is_read() {
         true => (format!("Decide what {it} returns."), "It has a result"),
@@ -179,7 +195,7 @@ fn question(entry: &Entry, caller: &Caller) -> Advice {
         None if triage.offers(Action::Declined) => commands.push(verdict(entry, "It was refused", "--declined=null")),
         None => {}
     }
-    Advice { text, commands, is_warning: false }
+    Advice { hint: is_route.then_some(RESPONSE_HINT), ..about(entry, text, commands) }
 }
 
 /// R90: the steps whose values may be what their calls keep failing on.
@@ -192,30 +208,29 @@ fn corrections(entries: &[Entry]) -> impl Iterator<Item = Advice> {
             Some(Status::Refused) => r#"--declined="$(cat RESULT_FILE)" --correct"#,
             _ => "--completed=RESULT_FILE --correct",
         };
-        let text = format!("Compare the value of {} with what the code expects.", step.phrase());
-        Advice { text, commands: vec![verdict(step, "Correct it", value)], is_warning: false }
+        let text = format!("Compare the value of {} with what the code expects.", step.full_name);
+        about(step, text, vec![verdict(step, "Correct it", value)])
     })
 }
 
 /// R79: the two ways on for a call whose items a restore may have lost.
 fn unknown_items(entries: &[Entry]) -> impl Iterator<Item = Advice> {
     entries.iter().filter(|call| call.record.recovery.triage.has_unknown_items()).map(|call| {
-        let choice = |meaning, word| {
-            command(meaning, format!("semel continue --unknown-items={word} --reason=TEXT"), &call.record.id)
-        };
-        Advice {
-            text: if call.depth > 0 { format!("For {}:", call.phrase()) } else { String::new() },
-            commands: vec![choice("Risk repeats", "run"), choice("Settle each", "hold")],
-            is_warning: false,
-        }
+        let choice = |meaning, word| continuation(call, meaning, &format!("--unknown-items={word} "));
+        about(call, String::new(), vec![choice("Risk repeats", "run"), choice("Settle each", "hold")])
     })
 }
 
-/// Lets the held calls go on. Continuing a stopped call continues those inside it.
-fn continuations(entries: &[Entry]) -> impl Iterator<Item = Advice> {
+/// The calls that a person can let go on. Continuing a stopped call continues those inside it.
+pub(super) fn calls_to_continue(entries: &[Entry]) -> impl Iterator<Item = &Entry> {
     let is_stopped = entries[0].status == Status::Stopped;
     let calls = entries.iter().filter(move |call| call.depth == 0 || !(is_stopped && call.status == Status::Stopped));
-    calls.filter(|call| call.record.recovery.triage.offers(Action::Continue)).map(move |call| {
+    let ways = [Action::Continue, Action::SkipSteps, Action::RunItems, Action::HoldItems];
+    calls.filter(move |call| ways.into_iter().any(|way| call.record.recovery.triage.offers(way)))
+}
+
+fn continuations(entries: &[Entry]) -> impl Iterator<Item = Advice> {
+    calls_to_continue(entries).filter(|call| call.record.recovery.triage.offers(Action::Continue)).map(move |call| {
         let has_conflict = |step: &Entry| step.has_conflict() && step.request.as_ref() == Some(&call.record.id);
         let meaning = match call.record.recovery.held {
             Some("step") if entries.iter().any(has_conflict) => "Go on without the items that repeat an id",
@@ -223,21 +238,17 @@ fn continuations(entries: &[Entry]) -> impl Iterator<Item = Advice> {
             Some("step") if call.record.completed_at.is_some() => "It is still wanted, and nothing has undone it",
             _ => "Let it go on",
         };
-        let text = if call.depth > 0 { format!("For {}:", call.phrase()) } else { String::new() };
-        Advice {
-            text,
-            commands: vec![command(meaning, "semel continue --reason=TEXT".to_owned(), &call.record.id)],
-            is_warning: false,
-        }
+        about(call, String::new(), vec![continuation(call, meaning, "")])
     })
 }
 
 /// R69: a person can decline the step of a stopped or overdue call, so that its function undoes the earlier ones.
 /// R95: the same goes for an item that was released, at any time.
 fn last_resorts(entries: &[Entry]) -> impl Iterator<Item = Advice> {
-    let is_given_up = matches!(entries[0].record.recovery.held, Some("stopped" | "overdue"));
+    let calls = entries.iter().filter(|call| matches!(call.record.recovery.held, Some("stopped" | "overdue")));
+    let given_up: BTreeSet<_> = calls.map(|call| &call.record.id).collect();
     let steps = entries.iter().filter(move |step| match step.kind {
-        Kind::Step => is_given_up && !step.is_in_question,
+        Kind::Step => step.request.as_ref().is_some_and(|call| given_up.contains(call)) && !step.is_in_question,
         Kind::Item => step.status == Status::OnHold,
         Kind::Request | Kind::InnerCall => false,
     });
@@ -249,9 +260,9 @@ fn last_resorts(entries: &[Entry]) -> impl Iterator<Item = Advice> {
             && recovery.items.is_none()
             && !is_link(&record.id.operation)
     };
-    steps.filter(can_decline).map(|step| Advice {
-        text: format!("To give up {}, first make sure that it has had no effect and will have none.", step.phrase()),
-        commands: vec![verdict(step, "Give it up", "--declined=null")],
-        is_warning: false,
+    steps.filter(can_decline).map(|step| {
+        let text =
+            format!("To give up {}, first make sure that it has had no effect and will have none.", step.full_name);
+        about(step, text, vec![verdict(step, "Give it up", "--declined=null")])
     })
 }

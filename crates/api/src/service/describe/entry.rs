@@ -1,23 +1,17 @@
 //! One line of a view: a request, a step, an inner call or an item, with its name and its state in plain words.
 
-use std::collections::BTreeMap;
-
-use semel_core::{
-    id::{RecordId, Time},
-    json::Json,
-};
+use semel_core::id::{RecordId, Time};
 use semel_records::data::{OnFailure, OutcomeKind, StateWord};
 
 use crate::service::{
     answer::{HistoryEvent, Record, Step},
-    command::terms::{AUTOMATIC_LABELS, STEP_ID_LABEL},
+    command::terms::AUTOMATIC_LABELS,
     held::triage::{Action, WaitsFor},
-    identity::step_names::{id_hash, is_for_id, step_name},
     request::is_link,
 };
 
-/// The name of a link whose inner call is hidden from the caller, was only started, or is in another cluster.
-const UNKNOWN_CALL: &str = "another call";
+/// A call that has been due for this long seems to have no worker, ms.
+const WORKER_WAIT_MS: u64 = 60_000;
 
 /// What an entry stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,6 +103,18 @@ impl Status {
         }
     }
 
+    /// What every page and all text output call it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::NeedsPerson | Self::Abandoned => "held",
+            Self::AwaitsRetry => "awaits a retry",
+            Self::InProgress => "in progress",
+            Self::OnHold => "waits for its call",
+            Self::ItemsHeld => "items held",
+            other => other.as_str(),
+        }
+    }
+
     /// The part of a list that it belongs in. Held items have rows of their own, so their call only waits.
     pub fn group(self) -> Group {
         match self {
@@ -135,9 +141,9 @@ pub enum Group {
 impl Group {
     /// Each with its word on the wire and its title.
     pub const ALL: [(Self, &str, &str); 5] = [
-        (Self::Held, "held", "Needs a person"),
+        (Self::Held, "held", "Held"),
         (Self::Awaiting, "awaiting", "Awaits a retry"),
-        (Self::Finishing, "finishing", "Finishing by itself"),
+        (Self::Finishing, "finishing", "Running or being retried"),
         (Self::Waiting, "waiting", "Waiting for an outcome"),
         (Self::Finished, "finished", "Finished"),
     ];
@@ -159,10 +165,20 @@ pub struct Entry {
     pub depth: usize,
     /// What people call it. That of a step or an item is what `--step` takes.
     pub name: String,
+    /// What a row calls it. An inner call has the labels that tell it from the others, as in `fulfil order=1102`.
+    pub title: String,
+    /// What names it anywhere, as in "step `ship` of fulfil order=1102". No other entry of its view has the same.
+    pub full_name: String,
     /// The request whose step or item it is, if that is in the view.
     pub request: Option<RecordId>,
     /// How it is doing.
     pub status: Status,
+    /// Whether its last attempt has failed, or that of something inside it, and a worker tries it again.
+    pub is_failing: bool,
+    /// Whether it is a call that no worker has taken although it has been due for a while.
+    pub lacks_worker: bool,
+    /// Why it is open: a code of the store, or its owner's own text.
+    pub reason: Option<String>,
     /// How it has ended. A call may have an optional step left, and then has another status.
     pub ending: Option<Status>,
     /// Whether its request may finish without it.
@@ -171,6 +187,8 @@ pub struct Entry {
     pub is_in_question: bool,
     /// How many of its items need a person.
     pub held_items: usize,
+    /// How many of them keep failing without an effect.
+    pub failing_items: usize,
     /// Its history, if that was read.
     pub history: Vec<HistoryEvent>,
 }
@@ -183,13 +201,28 @@ impl Entry {
             None if record.recovery.step_of.is_some() => Kind::Item,
             None => Kind::Request,
         };
-        let status = Status::of(&record, now);
+        let (status, recovery) = (Status::of(&record, now), &record.recovery);
+        let is_failing = match status {
+            Status::Finishing | Status::InProgress => recovery.failing_ms.is_some(),
+            Status::OnHold => kind == Kind::Item,
+            _ => false,
+        };
+        let runs_at = recovery.outlook.and_then(|outlook| outlook.runs_at).filter(|_| status == Status::Finishing);
+        // Such a call's last attempt has ended only because the store refused its next step or item.
+        let is_bare = record.reason.as_ref().is_some_and(|reason| matches!(reason.0.as_str(), "in_flight" | "owner"));
+        let is_restored = (recovery.held == Some("restored") && is_bare) || recovery.triage.has_unknown_items();
+        let reason = record.reason.as_ref().map(|reason| if is_restored { "restored" } else { &reason.0 }.to_owned());
         Self {
             kind,
             depth: 0,
             name: record.id.operation.as_str().to_owned(),
+            title: String::new(),
+            full_name: String::new(),
             request: None,
             status,
+            is_failing,
+            lacks_worker: runs_at.is_some_and(|at| now.since_ms(at.max(record.since)) > WORKER_WAIT_MS),
+            reason,
             ending: Status::ending(&record),
             is_optional: false,
             is_in_question: status.group() == Group::Held
@@ -197,6 +230,7 @@ impl Entry {
                 && !has_conflict(&record)
                 && record.recovery.triage.offers(Action::Completed),
             held_items: 0,
+            failing_items: 0,
             history: Vec::new(),
             record,
         }
@@ -215,6 +249,15 @@ impl Entry {
         if held.is_some() && matches!(entry.status, Status::Finishing | Status::AwaitsRetry) {
             entry.status = Status::OnHold;
         }
+        let has_failed = step.record.state == StateWord::Indeterminate && !is_link(&step.record.id.operation);
+        entry.is_failing = self.is_failing && has_failed && matches!(entry.status, Status::Finishing | Status::OnHold);
+        // R69: the step was released, and its call is about to try it again.
+        if held.is_none() && entry.status == Status::OnHold && !entry.is_failing {
+            entry.status = Status::Finishing;
+        }
+        if self.record.recovery.triage.has_unknown_items() && step.record.recovery.items.is_some() {
+            entry.reason = entry.reason.map(|_| "restored".to_owned());
+        }
         let is_at_stake = matches!(held, Some("step" | "restored" | "other_name")) && !entry.is_read();
         entry.is_in_question |= is_at_stake && step.record.recovery.triage.offers(Action::Completed);
         entry
@@ -222,7 +265,9 @@ impl Entry {
 
     /// One of this step's items.
     pub(super) fn item(&self, item: Record, now: Time) -> Self {
-        Self { kind: Kind::Item, depth: self.depth + 1, request: self.request.clone(), ..Self::subject(item, now) }
+        let own = Self::subject(item, now);
+        let is_failing = own.status == Status::OnHold;
+        Self { kind: Kind::Item, depth: self.depth + 1, request: self.request.clone(), is_failing, ..own }
     }
 
     pub(super) fn set_held_items(&mut self, count: usize) {
@@ -230,6 +275,21 @@ impl Entry {
         if count > 0 && matches!(self.status, Status::Waiting | Status::Finishing | Status::OnHold) {
             self.status = Status::ItemsHeld;
         }
+    }
+
+    /// What every page and all text output call its state.
+    pub fn state_name(&self) -> &'static str {
+        if self.is_shown_as_failing() { "failing" } else { self.status.name() }
+    }
+
+    /// Whether a failure is the most important thing about it.
+    pub fn is_shown_as_failing(&self) -> bool {
+        self.is_failing && !self.is_held() && self.status != Status::ItemsHeld
+    }
+
+    /// Whether its last attempt had no effect, so that only a trace of it is left (R69 and R95).
+    pub(super) fn is_released(&self) -> bool {
+        self.record.state == StateWord::Indeterminate && self.record.recovery.triage.waits_for.is_none()
     }
 
     /// Whether it needs a person.
@@ -257,36 +317,57 @@ impl Entry {
         self.record.check_again_at.is_some() || self.status == Status::Abandoned
     }
 
+    /// Whether only its history can say why it has failed. A new attempt and a release both clear the record's reason.
+    pub(super) fn lacks_error(&self) -> bool {
+        self.is_released() || (self.is_failing && self.reason.is_none())
+    }
+
+    pub(super) fn set_history(&mut self, history: Vec<HistoryEvent>) {
+        if self.lacks_error() {
+            let last = history.iter().rfind(|event| matches!(event.kind, "released" | "suspended"));
+            self.reason = last.and_then(|event| event.detail.clone()).or(self.reason.take());
+        }
+        self.history = history;
+    }
+
     /// The last verdict on its latest attempt.
     pub fn last_answer(&self) -> Option<&HistoryEvent> {
         self.history.iter().rev().take_while(|event| event.kind != "claimed").find(|event| event.kind == "resolved")
     }
 
-    /// How a sentence refers to it.
-    pub(super) fn phrase(&self) -> String {
-        match self.kind {
-            Kind::Request => "the request".to_owned(),
-            Kind::InnerCall => format!("the inner call `{}`", self.name),
-            kind => format!("the {} `{}`", kind.as_str(), self.name),
-        }
-    }
-
     /// Why it is open, or the counts of its items.
     pub fn note(&self) -> Option<String> {
-        let Record { reason, recovery, .. } = &self.record;
+        let recovery = &self.record.recovery;
         let counts = recovery.items.map(|items| {
-            let open = (items.open as usize).saturating_sub(self.held_items);
-            let rest = if open > 0 { format!(", {open} open") } else { String::new() };
-            format!("{} done, {} declined, {} held{rest}", items.done, items.declined, self.held_items)
+            let others =
+                [(self.failing_items, "failing"), ((items.open as usize).saturating_sub(self.held_items), "open")];
+            let others = others.iter().filter(|(count, _)| *count > 0).map(|(count, word)| format!(", {count} {word}"));
+            format!(
+                "{} done, {} declined, {} held{}",
+                items.done,
+                items.declined,
+                self.held_items,
+                String::from_iter(others)
+            )
         });
-        // The step that holds a call has the reason too.
-        let is_held_inside = matches!(recovery.held, Some("step" | "inner_call")) || self.kind == Kind::InnerCall;
-        let is_quiet = self.ending.is_some() || recovery.waiting.is_some() || is_held_inside;
-        let reason = reason.as_ref().filter(|_| !is_quiet).map(|reason| match reason.0.as_str() {
+        let reason = self.shown_reason().map(|reason| match reason {
             "unfinished" if recovery.has_steps => "It stopped between its steps".to_owned(),
+            "unfinished" if self.is_released() => "It failed without an effect".to_owned(),
+            "in_flight" | "owner" if recovery.has_steps => "Its last attempt ended without a result".to_owned(),
             code => without_link(plain_reason(code)),
         });
         [counts, reason].into_iter().flatten().reduce(|counts, reason| format!("{counts}. {reason}"))
+    }
+
+    /// Its reason, unless it only waits, or what is inside it tells more.
+    pub fn shown_reason(&self) -> Option<&str> {
+        let recovery = &self.record.recovery;
+        let is_held_inside =
+            matches!(recovery.held, Some("step" | "inner_call")) && !recovery.triage.has_unknown_items();
+        let is_outlined = self.kind == Kind::InnerCall && recovery.failing_ms.is_none();
+        let has_listed_items = self.held_items + self.failing_items > 0 && !self.has_conflict();
+        let is_quiet = self.ending.is_some() || recovery.waiting.is_some() || is_held_inside || is_outlined;
+        self.reason.as_deref().filter(|_| !is_quiet && !has_listed_items)
     }
 }
 
@@ -319,60 +400,8 @@ pub fn own_labels(record: &Record) -> impl Iterator<Item = (&String, &String)> {
     record.labels.as_map().iter().filter(|(name, _)| !AUTOMATIC_LABELS.contains(&name.as_str()))
 }
 
-/// A request's operation and its labels, or its key if it has none.
-pub(super) fn title(record: &Record) -> String {
-    let labels: Vec<_> = own_labels(record).map(|(name, value)| format!("{name}={value}")).collect();
-    let name = if labels.is_empty() { record.id.key.as_str().to_owned() } else { labels.join(" ") };
-    format!("{} {name}", record.id.operation.as_str())
-}
-
 /// Whether a character can control a terminal, start a line or reorder the text around it.
 pub fn needs_escape(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
-
-/// Names the steps and the items. The key of one in a loop has only a hash of its id, which is in a label or often
-/// among the arguments. An id that can't be typed, or that two of a request's steps seem to share, gives way to its hash.
-pub(super) fn name_all(entries: &mut [Entry]) {
-    let mut arguments = None;
-    let kept = entries[0].record.recovery.kept_request.clone();
-    let mut counts = BTreeMap::<_, usize>::new();
-    for entry in entries.iter_mut().filter(|entry| matches!(entry.kind, Kind::Step | Kind::Item)) {
-        let (operation, key) = (entry.record.id.operation.as_str(), entry.record.id.key.as_str());
-        let label = entry.record.labels.as_map().get(STEP_ID_LABEL).filter(|id| is_for_id(key, id));
-        let id = label.cloned().or_else(|| {
-            let (_, hash) = key.split_once('/')?;
-            arguments.get_or_insert_with(|| ids_in(kept.as_ref().map(|kept| &kept.0[..]))).get(hash).cloned()
-        });
-        entry.name = match id.filter(|id| !id.contains(needs_escape)) {
-            _ if is_link(&entry.record.id.operation) && !entry.is_in_question => UNKNOWN_CALL.to_owned(),
-            Some(id) => format!("{operation}/{id}"),
-            None => step_name(operation, key),
-        };
-        *counts.entry((entry.request.clone(), entry.name.clone())).or_default() += 1;
-    }
-    for entry in entries.iter_mut().filter(|entry| entry.kind != Kind::InnerCall && entry.name != UNKNOWN_CALL) {
-        if counts.get(&(entry.request.clone(), entry.name.clone())) > Some(&1) {
-            entry.name = step_name(entry.record.id.operation.as_str(), entry.record.id.key.as_str());
-        }
-    }
-}
-
-/// The short scalars of a call's arguments, by the hash that they have as ids.
-fn ids_in(arguments: Option<&[u8]>) -> BTreeMap<String, String> {
-    const ID_BYTES_MAX: usize = 256;
-    let arguments = arguments.and_then(|text| Json::parse(text).ok());
-    let (mut ids, mut left) = (BTreeMap::new(), Vec::from_iter(&arguments));
-    while let Some(json) = left.pop() {
-        match json {
-            Json::Array(items) => left.extend(items),
-            Json::Object(members) => left.extend(members.iter().map(|(_, value)| value)),
-            scalar => {
-                let id = scalar.as_str().map_or_else(|| scalar.to_text(), str::to_owned);
-                ids.extend((id.len() <= ID_BYTES_MAX).then(|| (id_hash([id.as_str()]), id)));
-            }
-        }
-    }
-    ids
 }

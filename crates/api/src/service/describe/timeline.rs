@@ -1,9 +1,11 @@
 //! Merges the histories of a request and of what is inside it, and puts their events into plain words.
 
-use semel_core::id::{Fence, Time};
+use semel_core::id::Time;
 
-use super::entry::{Entry, Status, without_link};
+use super::entry::{Entry, Kind, Status, without_link};
 use crate::service::answer::HistoryEvent;
+
+const BEGAN_TO_WAIT: &str = "began to wait";
 
 /// Something that has happened.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,29 +16,30 @@ pub struct Event {
     pub name: Option<String>,
     /// What happened, such as `started` or `refused`.
     pub what: &'static str,
-    /// Who has made a decision. The timeline of a single record names its owners too.
+    /// Who has made a decision.
     pub actor: Option<String>,
-    /// The owner's fence, in the timeline of a single record.
-    pub fence: Option<Fence>,
     /// The reason or the evidence.
     pub detail: Option<String>,
 }
 
 /// The timeline of a key that was freed, which has a history but no record.
 pub fn of_free_key(history: &[HistoryEvent]) -> Vec<Event> {
-    history.iter().map(|event| worded(event, None, false)).collect()
+    history.iter().filter(|event| event.kind != "begun").map(|event| worded(event, None)).collect()
 }
 
-pub(super) fn of(entries: &[Entry]) -> Vec<Event> {
-    let has_steps = entries[0].record.recovery.has_steps;
+/// The events of these entries of the view of `subject`.
+pub(super) fn of<'a>(entries: impl Iterator<Item = &'a Entry>, subject: &Entry) -> Vec<Event> {
     let mut events = Vec::new();
     for entry in entries {
-        // A key may have run and been freed before, or have run again after its window.
-        let last = entry.history.iter().rposition(|event| matches!(event.kind, "completed" | "released" | "suspended"));
-        for (place, event) in entry.history.iter().enumerate().filter(|(_, it)| !has_steps || it.kind != "begun") {
-            let mut shown = worded(event, (Some(place) == last).then_some(entry), has_steps);
-            shown.name =
-                has_steps.then(|| if entry.depth == 0 { "The request".to_owned() } else { entry.name.clone() });
+        let name = match entry.kind {
+            _ if entry.depth == 0 => subject.record.recovery.has_steps.then(|| "The request".to_owned()),
+            Kind::Step | Kind::Item if entry.request.as_ref().is_some_and(|call| *call != subject.record.id) => {
+                Some(entry.full_name.replace('`', ""))
+            }
+            _ => Some(entry.title.clone()),
+        };
+        for event in entry.history.iter().filter(|event| event.kind != "begun") {
+            let shown = Event { name: name.clone(), ..worded(event, Some(entry)) };
             events.push(((event.at, event.index, rank_in_write(entry, event)), shown));
         }
     }
@@ -56,8 +59,33 @@ fn rank_in_write(entry: &Entry, event: &HistoryEvent) -> u8 {
     }
 }
 
-/// `ended` is the event's entry if this is the end of its latest attempt.
-fn worded(event: &HistoryEvent, ended: Option<&Entry>, has_steps: bool) -> Event {
+/// The end of an entry's latest attempt. A key may have run and been freed before, or have run again after its window.
+fn last_end(entry: &Entry) -> Option<&HistoryEvent> {
+    entry.history.iter().rfind(|event| matches!(event.kind, "completed" | "released" | "suspended"))
+}
+
+/// Words for the end of an attempt that has no result. A history doesn't tell a wait from a failure, but the record does
+/// for the last such event, and so for all with the same text. Only the parts of a call can wait.
+fn without_result(event: &HistoryEvent, entry: Option<&Entry>) -> &'static str {
+    let is_release = event.kind == "released";
+    let failed = if is_release { "failed without an effect" } else { "failed with an unknown outcome" };
+    let Some(entry) = entry.filter(|it| it.kind != Kind::Request || it.record.recovery.has_steps) else {
+        return failed;
+    };
+    let recovery = &entry.record.recovery;
+    let is_like_last = last_end(entry).is_some_and(|last| (last.kind, &last.detail) == (event.kind, &event.detail));
+    match recovery.has_steps {
+        _ if is_like_last && recovery.waiting.is_some() => BEGAN_TO_WAIT,
+        false if is_like_last && recovery.has_asked => "asked for a person",
+        false if is_like_last && recovery.items.is_none() => failed,
+        true if is_like_last && recovery.failing_ms.is_some() => "failed",
+        false if is_release => "ended without an effect",
+        false if recovery.items.is_none() => "ended with an unknown outcome",
+        _ => "did not finish",
+    }
+}
+
+fn worded(event: &HistoryEvent, entry: Option<&Entry>) -> Event {
     let mut detail = event.detail.as_deref();
     let said = detail.filter(|_| event.kind == "resolved").and_then(|text| text.split_once(": "));
     let what = match (event.kind, said) {
@@ -72,15 +100,13 @@ fn worded(event: &HistoryEvent, ended: Option<&Entry>, has_steps: bool) -> Event
                 _ => "settled",
             }
         }
-        ("completed", _) => ended.and_then(|entry| entry.ending).unwrap_or(Status::Finished).as_str(),
-        ("released" | "suspended", _) if ended.is_some_and(|entry| entry.record.recovery.waiting.is_some()) => {
-            detail = None;
-            "began to wait"
+        ("completed", _) => {
+            let ended = entry.filter(|entry| last_end(entry) == Some(event));
+            ended.and_then(|entry| entry.ending).unwrap_or(Status::Finished).name()
         }
-        // A history doesn't tell an earlier wait from a failure. The detail does.
-        ("released", _) if has_steps => "had no result yet",
-        ("suspended", _) if has_steps => "paused",
-        ("claimed", _) if has_steps => "started",
+        ("released" | "suspended", _) => without_result(event, entry),
+        ("claimed", _) => "started",
+        ("checkpointed", _) => "saved a checkpoint",
         ("lapsed", _) => "stopped responding",
         ("investigated", _) => "reserved",
         ("stale_fence", _) => "heard from an earlier attempt",
@@ -93,8 +119,7 @@ fn worded(event: &HistoryEvent, ended: Option<&Entry>, has_steps: bool) -> Event
         at: event.at,
         name: None,
         what,
-        actor: event.actor.clone().filter(|_| is_decision || !has_steps),
-        fence: event.fence.filter(|_| !has_steps),
-        detail: detail.map(without_link),
+        actor: event.actor.clone().filter(|_| is_decision),
+        detail: detail.filter(|_| what != BEGAN_TO_WAIT).map(without_link),
     }
 }

@@ -18,13 +18,16 @@ use semel_core::{
 };
 use semel_records::{
     codec::{Entry, Logged},
-    data::{Command, Event, RecordRef, SinceList, Stored},
+    data::{Command, Event, Head, RecordRef, Sealed, SinceList, Stored},
     rules::{State, admin::closing::is_closed, restore::marks},
 };
 use semel_storage::store::{overlay::Overlay, records::Records};
 use tokio::time::Instant;
 
-use super::triage::{self, Judgement};
+use super::{
+    items::{Fate, NotableItems},
+    triage::{self, Judgement},
+};
 use crate::admission::work;
 
 /// The records that are looked at at once. Commands are applied in between.
@@ -64,6 +67,7 @@ struct Index {
     inner_calls: Members,
     /// The items that need a person, by their step.
     items: Members,
+    notable_items: NotableItems,
     timers: BTreeSet<Place>,
     changed: BTreeSet<RecordRef>,
     /// The requests that those changes concern. Each is judged once, however many of its steps have changed.
@@ -147,9 +151,13 @@ impl Attention {
             }
         }
         for record in written {
+            let head = state.written(record);
+            if let Some(head) = head {
+                index.notable_items.note(record, head);
+            }
             if marks::is_of_renaming(record) {
                 index.start_recount();
-            } else if index.may_concern(state, record) {
+            } else if index.may_concern(record, head) {
                 index.changed.insert(record.clone());
             }
         }
@@ -288,6 +296,16 @@ impl Attention {
             .unwrap_or_default()
     }
 
+    /// How many of a step's items this node has seen meet this fate, and up to `max` of them.
+    pub(crate) fn notable_items(&self, step: &RecordRef, fate: Fate, max: usize) -> (usize, Vec<RecordRef>) {
+        self.0.lock().notable_items.of(step, fate, max)
+    }
+
+    /// The sealed labels of such an item.
+    pub(crate) fn item_labels(&self, step: &RecordRef, item: &RecordRef) -> Option<Sealed> {
+        self.0.lock().notable_items.labels(step, item)
+    }
+
     /// The next records of a tenant that need a person, the oldest first.
     pub(crate) fn page(&self, tenant: &Tenant, after: Option<&Place>, max: usize) -> Vec<Place> {
         let (index, range) = (self.0.lock(), (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
@@ -303,10 +321,10 @@ impl Index {
 
     /// Whether a write can have changed who must act. None of a request that has never failed can, unless its lease
     /// would lapse without an event.
-    fn may_concern(&self, state: &Overlay, record: &RecordRef) -> bool {
+    fn may_concern(&self, record: &RecordRef, written: Option<&Head>) -> bool {
         self.known.contains_key(record)
             || self.inner_calls.0.contains_key(record)
-            || state.written(record).is_some_and(|head| {
+            || written.is_some_and(|head| {
                 let is_first_attempt = matches!(&head.stored, Stored::InProgress(grant) if !grant.begun_before);
                 matches!(head.stored, Stored::Indeterminate(..))
                     || (head.terms.is_call() && !is_first_attempt)

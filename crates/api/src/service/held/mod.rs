@@ -2,5 +2,6 @@
 
 pub(super) mod attention;
 pub mod freeing;
+pub(super) mod items;
 pub(super) mod known;
 pub mod triage;

@@ -5,7 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use semel_core::{id::KeyedHash, limits, refusal::Refusal};
+use semel_core::{
+    id::{KeyedHash, Position},
+    limits,
+    refusal::Refusal,
+};
 use semel_records::{
     data::{Head, RecordRef, Stored},
     rules::State,
@@ -47,6 +51,22 @@ pub(crate) async fn finished(
         }
     }
     Ok(Finished { keys, cursor: entries.place() })
+}
+
+/// The items of a step that have had a verdict, among the first page of its entries, and whether it has more entries.
+pub(crate) async fn settled(replica: &Replica<impl Log>, step: &Target, origin: Position) -> (Vec<RecordRef>, bool) {
+    let Target { names, id, .. } = step;
+    let (term, pages) = (items_term(names, &id.operation, &id.key), PAGE_ENTRIES / limits::PAGE_STEP_RECORDS);
+    let (mut entries, mut found) = (Entries::after(&id.tenant, term, KeyedHash([0; 16]), pages), Vec::new());
+    while let Some(items) = entries.next_page(replica).await {
+        let state = replica.records.read();
+        let has_verdict = |(record, item): &(RecordRef, std::sync::Arc<Head>)| {
+            item.terms.item().is_some_and(|it| it.origin == origin)
+                && (0..item.rows).filter_map(|slot| state.row(record, slot)).any(|row| row.verdict.is_some())
+        };
+        found.extend(items.into_iter().filter(has_verdict).map(|(record, _)| record));
+    }
+    (found, entries.place().is_some())
 }
 
 /// How many items are done and declined, by the name of each step of a call that the caller may see.

@@ -55,6 +55,7 @@ pub(crate) struct Loaded {
     freeing: Freeing,
     held: Option<Held>,
     lapses: u32,
+    failing_ms: Option<u64>,
     waits_until: Option<Time>,
     triage: Triage,
     /// The request of a step or of an item.
@@ -71,15 +72,23 @@ impl Loaded {
         let head = read::as_of(state, &record.tenant, head, now);
         let has_other_name = may_have_run_elsewhere(state, record, &head, false, now);
         let outlook = repeat::outlook(state, record, &head, now);
+        let freeing = Freeing::of(state, record, &head, outlook, now);
+        let mut triage = Triage::of(state, known, record, &head, now);
+        // After a restore, an export must be newer than the store's own wait. A person is told one time for both. An open
+        // resend window would put that off by hours, and only an export can miss a resend.
+        if outlook.and_then(|outlook| outlook.resend_until).is_none_or(|until| until <= now) {
+            triage.no_effect_at = triage.no_effect_at.map(|at| at.max(freeing.may_act_until.unwrap_or(at)));
+        }
         Self {
             outlook,
             has_other_name,
             reason: shown_reason(state, &head, now),
-            freeing: Freeing::of(state, record, &head, outlook, now),
+            freeing,
             held: held::shown(state, record, &head, now),
             lapses: attempts::lapses(state, &record.tenant, &head, now),
+            failing_ms: attempts::failing_ms(state, &record.tenant, &head, now),
             waits_until: waiting::until(state, known, record, &head, now),
-            triage: Triage::of(state, known, record, &head, now),
+            triage,
             request: read::request_of(state, &record.tenant, &head.terms, now),
             head,
         }
@@ -99,11 +108,21 @@ impl Loaded {
         let Some(step) = released::reopened(state, &record.tenant, &head, now).filter(is_given_up) else {
             return Self::beside(state, known, record, head, now);
         };
+        Self::reopened(state, known, record, step, vec![Action::Completed, Action::Declined])
+    }
+
+    /// A released step of a call that workers still try, so that it takes no verdict. None for any other record.
+    pub(crate) fn released(state: &impl State, known: &Known, record: &RecordRef) -> Option<Self> {
+        let step = released::reopened(state, &record.tenant, &*state.load(record)?, state.globals().time)?;
+        Some(Self::reopened(state, known, record, step, Vec::new()))
+    }
+
+    fn reopened(state: &impl State, known: &Known, record: &RecordRef, step: Head, actions: Vec<Action>) -> Self {
         Self {
             outlook: None,
             freeing: Freeing { refuses_no_effect: true, ..Freeing::default() },
-            triage: Triage { actions: vec![Action::Completed, Action::Declined], ..Triage::default() },
-            ..Self::beside(state, known, record, Arc::new(step), now)
+            triage: Triage { actions, ..Triage::default() },
+            ..Self::beside(state, known, record, Arc::new(step), state.globals().time)
         }
     }
 
@@ -171,12 +190,14 @@ fn outcome_kind(names: &Names, of: &RecordRef, done: &data::Completed, now: Time
 pub(crate) fn record(
     globals: &Globals,
     (names, of): (&Names, &RecordRef),
-    Loaded { head, outlook, has_other_name, reason: shown_tag, freeing, held, lapses, waits_until, triage, request: _ }: &Loaded,
+    loaded: &Loaded,
     now: Time,
     index: Position,
     with_outcome: bool,
     separate: Option<&Sealed>,
 ) -> Result<Option<Record>, Refusal> {
+    let Loaded { head, outlook, has_other_name, reason: shown_tag, freeing, held, lapses, waits_until, triage, .. } =
+        loaded;
     let standing = Standing::of(Some(head), now, globals);
     let (Some((_, grant)), Some(since)) = (standing.present(), standing.since()) else { return Ok(None) };
     let id = names.opened_id(of, &head.id)?;
@@ -257,6 +278,7 @@ pub(crate) fn record(
             triage: triage.clone(),
             held: held.and_then(Held::word),
             lapses: Some(*lapses).filter(|count| *count > 0),
+            failing_ms: loaded.failing_ms,
             waiting: waits_until.map(|until| waiting::opened(names, of, until, data)).transpose()?,
             is_durable: terms.is_call(),
             items: terms.items().copied(),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use semel_core::{id::RecordId, refusal::Refusal};
 use semel_records::{
-    data::{Head, Name, OnFailure, RecordRef, Standing, Terms},
+    data::{Globals, Head, Name, OnFailure, RecordRef, Standing, Terms},
     rules::{
         State,
         call::{links, order, path, released},
@@ -180,9 +180,40 @@ pub(crate) fn related(
         let state = replica.records.read();
         (state.globals().clone(), state.load(other).map(|head| view::Loaded::asked(&*state, known, other, head)))
     };
-    let Some(loaded) = loaded else { return Ok(None) };
-    let record = view::record(&globals, (&target.names, other), &loaded, globals.time, globals.position, false, None)?;
+    loaded.map_or(Ok(None), |loaded| visible(caller, target, &globals, other, &loaded))
+}
+
+fn visible(
+    caller: &Caller,
+    target: &Target,
+    globals: &Globals,
+    other: &RecordRef,
+    loaded: &view::Loaded,
+) -> Result<Option<Record>, Refusal> {
+    let record = view::record(globals, (&target.names, other), loaded, globals.time, globals.position, false, None)?;
     Ok(record.filter(|record| may_see(caller, target, &record.id)))
+}
+
+/// R69: the steps of a call whose last attempt has failed without an effect, unless its record shows them already. They
+/// are free, so the API leaves them out, but a person must see what the call fails on.
+pub(crate) fn released_steps(
+    replica: &Replica<impl Log>,
+    caller: &Caller,
+    call: &Target,
+    record: &Record,
+) -> Result<Vec<Step>, Refusal> {
+    let (known, mut found) = (Known::default(), Vec::new());
+    let head = replica.records.read().load(&call.record);
+    for step in head.iter().flat_map(|head| path::released(&head.terms)) {
+        let step = step.within(&call.record.tenant);
+        let (globals, loaded) = {
+            let state = replica.records.read();
+            (state.globals().clone(), view::Loaded::released(&*state, &known, &step))
+        };
+        found.extend(loaded.map_or(Ok(None), |loaded| visible(caller, call, &globals, &step, &loaded))?);
+    }
+    found.retain(|step| !is_link(&step.id.operation) && record.recovery.steps.iter().all(|it| it.record.id != step.id));
+    Ok(found.into_iter().map(|record| Step { record, is_optional: false, is_unreached: false, call: None }).collect())
 }
 
 /// Whether a record is a transaction step, whose outcome should come with `receipt_fence`.

@@ -79,6 +79,12 @@ pub fn lapses(state: &impl State, tenant: &Tenant, call: &Head, now: Time) -> u3
     if count == 0 || results(state, tenant, &call.terms, now) > progress.results { 0 } else { count }
 }
 
+/// R58: how long a call's failures count for, if its last attempt to report has failed and no step has had a result since.
+pub fn failing_ms(state: &impl State, tenant: &Tenant, call: &Head, now: Time) -> Option<u64> {
+    let progress = call.terms.progress().filter(|progress| progress.failed_at.is_some())?;
+    (results(state, tenant, &call.terms, now) <= progress.results).then_some(progress.failing_ms)
+}
+
 /// R57: from when and until when workers leave a call alone, if it keeps lapsing.
 pub(crate) fn lapse_delay(state: &impl State, record: &RecordRef, call: &Head, now: Time) -> Option<(Time, Time)> {
     let count = lapses(state, &record.tenant, call, now);
