@@ -151,7 +151,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
                 (outer_link(view))
                 (glance(view))
                 (held_inside(view))
-                @if let Some(note) = focus.note() { div { @if focus.depth > 1 { (sentence(&focus.name)) ": " } @else if focus.depth > 0 { (focus.name) ": " } (note) } }
+                @if let Some(note) = focus.note() { div { @if focus.depth > 1 { (sentence(&focus.full_name)) ": " } @else if focus.depth > 0 { (focus.title) ": " } (note) } }
                 @if let Some(step) = next(view) { div { span.hint { "Next: " } (step) } }
                 @if let Some(service) = &record.recovery.service { div.hint { "Service: " (service) } }
                 @if record.attempt > u32::from(request.recovery.has_steps) { div.hint { "Attempts: " (record.attempt) } }
