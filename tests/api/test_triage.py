@@ -170,7 +170,7 @@ def test_each_offered_action_works_and_the_request_then_finishes(api: Api, box: 
         assert api.node.metric("semel_held_requests") == held
         assert f"{held} requests need a person" in box.run("doctor", status=None).stdout
         page = api.node.get("/console/overview").text
-        assert f">{held:,} requests need a person" in page and f">{finishing + retried:,} await a retry or" in page
+        assert f">{held:,} requests are held" in page and f">{finishing + retried:,} await a retry or" in page
         table = box.in_terminal("list", "--state=indeterminate", "--all")
         assert f"Held: {held}\n" in table and f"Running or being retried: {finishing}\n" in table
         assert f"Awaits a retry: {retried}\n" in table

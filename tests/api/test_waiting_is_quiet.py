@@ -77,7 +77,7 @@ def test_a_waiting_call_is_shown_raises_nothing_and_is_woken(api: Api, box: Sand
     assert "paid" in part and f'datetime="{end}"' in part and escape("<script>\ufffd</script>") in part
     assert 'data-state="waiting"' in text and "Nobody has to act" in text and 'name="verdict"' not in text
     overview = api.node.get("/console/overview").text
-    assert ">No request needs a person" in overview and ">2 wait for an outcome" in overview
+    assert ">No request is held" in overview and ">2 wait for an outcome" in overview
     assert "finishing" not in overview.partition("<main")[2]
     assert "waits for an outcome" in box.run("cancel", "checkout", first.key, status=1).stderr
 

@@ -64,9 +64,9 @@ def read_changed(store: Store, earlier: dict[str, Truth]) -> dict[str, Truth]:
 
 
 def count_in(text: str) -> int:
-    if said := re.search(r"([\d,]+) requests? needs? a person", text):
+    if said := re.search(r"([\d,]+) requests? (?:needs? a person|is held|are held)", text):
         return int(said[1].replace(",", ""))
-    assert re.search("(?i)no request (needs a person|is waiting)", text), text
+    assert re.search("(?i)no request (needs a person|is held)", text), text
     return 0
 
 

@@ -146,7 +146,7 @@ def indeterminate(node, key):
 def check(node, console, browser, shots):
     browser.go(f"{console}/console")
     assert "Overview" in browser.script("return document.querySelector('[aria-current]').textContent")
-    assert "No request needs a person" in browser.text() and "No requests yet" in browser.text(), browser.text()
+    assert "No request is held" in browser.text() and "No requests yet" in browser.text(), browser.text()
     browser.shot(f"{shots}/overview-empty.png")
 
     for key in ("order-1", NASTY):
@@ -246,7 +246,7 @@ def check_signed_in(node, console, browser, shots, directory):
     until("refusal", lambda: "unauthenticated" in browser.text())
     browser.type("#token", clerk["token"])
     browser.click("form.card button")
-    until("overview", lambda: "1 request needs a person" in browser.text())
+    until("overview", lambda: "1 request is held" in browser.text())
     browser.shot(f"{shots}/signed-in.png")
     [cookie] = browser.do("/cookie", method="GET")
     kept = (cookie["name"], cookie["secure"], cookie["httpOnly"], cookie["sameSite"], cookie["path"])

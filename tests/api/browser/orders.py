@@ -46,7 +46,7 @@ def resolve(shop, ending):
 
 def check_queue(shop, shots, faint):
     browser = shop.browser
-    shop.until("held orders", lambda: shop.open("queue") or browser.text("#total") == "12 requests need a person")
+    shop.until("held orders", lambda: shop.open("queue") or browser.text("#total") == "12 requests are held")
     assert shop.texts("#held .names") == [f"order {number}" for number in range(73014, 73026)]
     assert shop.texts("#finishing .names") == [f"order {number}" for number in range(73011, 73014)]
     assert shop.texts(".glance [data-state=needs_a_person]") == ["mail"] * 3 + ["ship"] * 9

@@ -47,7 +47,7 @@ def look(bank, shots, name, faint):
 def check_overview(bank, count, shots, faint):
     browser = bank.browser
     bank.open("overview")
-    assert browser.text("#total") == f"{count:,} requests need a person"
+    assert browser.text("#total") == f"{count:,} requests are held"
     assert bank.texts("#by-reason .count") == [f"{count * share // 100:,}" for share, _, _ in KINDS]
     assert bank.texts("#by-operation a") == [CHARGES, CANCEL]
     assert sum(int(text.replace(",", "")) for text in bank.texts("#by-age .count")) == count
@@ -68,7 +68,7 @@ def check_overview(bank, count, shots, faint):
     assert len(set(first + bank.texts())) == 100
     bank.open("overview")
     bank.follow("#by-reason li:nth-child(2) a")
-    assert browser.text("#total") == f"{count * 7 // 100:,} requests need a person"
+    assert browser.text("#total") == f"{count * 7 // 100:,} requests are held"
     look(bank, shots, "queue-filtered", faint)
     address = browser.script("return document.querySelector('a[href^=\"/console/export\"]').href")
     with urllib.request.urlopen(address, timeout=120) as export:
