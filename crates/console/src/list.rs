@@ -238,7 +238,7 @@ fn held_inside(view: &describe::view::View) -> Html {
                 "Held inside it: "
                 @for (place, call) in held.iter().take(PARTS_MAX).enumerate() {
                     @if place > 0 { ", " }
-                    a href=(address("/console/record", &call.record.id)) { (sentence(&call.name)) }
+                    a href=(address("/console/record", &call.record.id)) { (call.title) }
                 }
                 @if held.len() > PARTS_MAX { ", and " (held.len() - PARTS_MAX) " more" }
             }
