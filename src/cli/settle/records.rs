@@ -7,7 +7,10 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
-use semel_api::settle::{self, Held, Selection};
+use semel_api::{
+    auth::people::is_name_of,
+    settle::{self, Held, Selection},
+};
 use semel_core::json::Json;
 use semel_runtime::clock::{Clock, SystemClock};
 
@@ -327,13 +330,21 @@ impl History {
             return Ok(());
         }
         let events = show::elements(&answer.json, "events");
-        let paths = ["at", "index", "kind", "fence", "actor", "detail"];
-        let rows: Vec<Vec<String>> =
-            events.iter().map(|event| paths.iter().map(|path| show::member(event, path)).collect()).collect();
-        print!("{}", show::table(&["AT", "INDEX", "KIND", "FENCE", "ACTOR", "DETAIL"], &rows));
         // A key that was freed has a history, but no record.
-        if let Ok(Some(view)) = view::of(&node, &Members::of(&record).json()) {
-            print!("{}", view::table(&view));
+        let view = view::of(&node, &Members::of(&record).json()).ok().flatten();
+        // A history has the stored actors, and the view has the names of those who have decided something.
+        let decisions = view.iter().flat_map(|view| show::elements(view, "events"));
+        let names: Vec<String> = decisions.map(|event| show::member(event, "actor")).collect();
+        let row = |event: &Json| {
+            let [at, index, kind, fence, actor, detail] =
+                ["at", "index", "kind", "fence", "actor", "detail"].map(|path| show::member(event, path));
+            let name = names.iter().find(|name| is_name_of(name, &actor)).cloned();
+            vec![at, index, kind, fence, name.unwrap_or(actor), detail]
+        };
+        let rows: Vec<Vec<String>> = events.iter().map(row).collect();
+        print!("{}", show::table(&["AT", "INDEX", "KIND", "FENCE", "ACTOR", "DETAIL"], &rows));
+        if let Some(view) = &view {
+            print!("{}", view::table(view));
         }
         if let Some(cursor) = answer.json.member("cursor").and_then(Json::as_str) {
             note(&self.connection, &format!("More results: use --cursor {cursor}"));

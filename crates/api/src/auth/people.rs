@@ -24,19 +24,11 @@ const NOTE_CHARS_MAX: usize = 48;
 
 /// The id of a token.
 pub type TokenId = [u8; ID_BYTES];
-/// The notes of tokens, by their ids as text.
-pub type Notes = BTreeMap<String, String>;
 type Lookup = dyn Fn(&TokenId) -> Option<String> + Send + Sync;
 
 /// Names actors for one reader. Use it only to show them: comparisons and stored texts need the actor itself.
 #[derive(Clone, Default)]
 pub struct People(Option<Arc<Lookup>>);
-
-impl From<Notes> for People {
-    fn from(notes: Notes) -> Self {
-        Self::new(move |id| notes.get(&id_text(id)).cloned())
-    }
-}
 
 impl People {
     pub(super) fn new(note: impl Fn(&TokenId) -> Option<String> + Send + Sync + 'static) -> Self {
@@ -58,11 +50,21 @@ impl People {
         let (mut named, mut copied) = (String::new(), 0);
         for (start, id) in mentions(text) {
             let Some(note) = self.0.as_ref().and_then(|note| note(&id)) else { continue };
-            named += &format!("{}{note} (token {})", &text[copied..start], &id_text(&id)[..SHOWN_ID_CHARS]);
+            named += &format!("{}{note}{}", &text[copied..start], mark(&id));
             copied = start + TOKEN_ACTOR_PREFIX.len() + ID_CHARS;
         }
         named + &text[copied..]
     }
+}
+
+/// What follows a note.
+fn mark(id: &TokenId) -> String {
+    format!(" (token {})", &id_text(id)[..SHOWN_ID_CHARS])
+}
+
+/// Whether [`People::name`] has given this name to the token of this actor.
+pub fn is_name_of(name: &str, actor: &str) -> bool {
+    actor.strip_prefix(TOKEN_ACTOR_PREFIX).and_then(parse_id).is_some_and(|id| name.ends_with(&mark(&id)))
 }
 
 /// The tokens that a text names as actors, each with its byte offset.
@@ -96,8 +98,10 @@ mod tests {
     #[test]
     fn only_a_whole_known_id_gets_a_name() {
         let [known, other] = [1, 2].map(|byte| id_text(&[byte; ID_BYTES]));
-        let people = People::from(Notes::from([(known.clone(), "Zoë".to_owned())]));
+        let people = People::of([([1; ID_BYTES], "Zoë".to_owned())].into());
         assert_eq!(people.name(&format!("token:{known}")), "Zoë (token aeaqca)");
+        let name = people.name(&format!("token:{known}"));
+        assert!(is_name_of(&name, &format!("token:{known}")) && !is_name_of(&name, &format!("token:{other}")));
         assert_eq!(people.name("open"), "an anonymous user");
         assert_eq!(
             people.named_in(&format!("open (found by token:{other}) (confirmed by token:{known})")),
