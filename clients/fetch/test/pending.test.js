@@ -56,7 +56,7 @@ describe('an open call', { concurrency: true }, () => {
     });
 
     test(`${name}: no answer for an open call ends its intent, nor does a wrong token after it`, async () => {
-      const pending = vectors.filter((one) => one.error?.kind === 'pending');
+      const pending = vectors.filter((one) => one.function === 'failure' && one.error.kind === 'pending');
       const check = async ({ name: vector, expect }) => {
         const answers = [expect];
         const url = await servers.listen((_, response) => {

@@ -75,6 +75,7 @@ def check_answers():
     for url in ("/plain", "/rest"):
         assert Client().post(url).status_code == 400
         assert Client().post(f"{url}?key=d").json()["data"] == "sold out"
+        assert b"<p>declined: sold out" in Client().post(f"{url}?key=d", headers={"Accept": "text/html"}).content
 
 
 def check_a_wait_is_not_logged_as_an_error():

@@ -569,6 +569,8 @@ def test_adapters_answer_errors(client, adapter):
     responses = [web.post(url) for url in ("/", "/?key=k", "/?key=k")]
     assert [one.status_code for one in responses] == [400, 503, 422]
     assert "private" not in responses[1].text and "expired" in responses[2].text
+    for url, code in (("/", "key_missing"), ("/?key=k", "declined")):
+        assert f"<p>{code}: " in web.post(url, data={"item": "tea"}, headers={"Accept": "text/html"}).text
 
 
 def test_django_a_kill_and_a_fork(client, tmp_path):

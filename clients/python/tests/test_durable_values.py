@@ -152,8 +152,7 @@ def test_a_deploy_adds_a_parameter_and_a_field():
             old.restore(*new.keep(arguments, {})[:2])
 
 
-def failure(case):
-    error = case["error"]
+def error_of(error):
     with pytest.raises(semel.SemelError) as raised:
         raise {
             "declined": lambda: semel.Declined(error["data"]),
@@ -166,8 +165,19 @@ def failure(case):
         }[error["kind"]]()
     if error["kind"] == "result":
         note_result_error(raised.value)
-    status, headers, body = semel.http_answer(raised.value, allow_202=case.get("allow_202", False))
-    return {"status": status, "headers": headers, "json": json.loads(body), "grpc": [*semel.grpc_status(raised.value)]}
+    return raised.value
+
+
+def failure(case):
+    error = error_of(case["error"])
+    status, headers, body = semel.http_answer(error, allow_202=case.get("allow_202", False))
+    return {"status": status, "headers": headers, "json": json.loads(body), "grpc": [*semel.grpc_status(error)]}
+
+
+def page(case):
+    error = error_of(case["error"])
+    answer = semel.http_answer(error, request_headers=case["headers"])
+    return None if answer == semel.http_answer(error) else {**answer._asdict(), "body": answer.body.decode()}
 
 
 def call(case):
@@ -189,7 +199,7 @@ def refusal(case):
 
 
 def test_vectors():
-    runners = {one.__name__: one for one in (failure, call, arguments, refusal)}
+    runners = {one.__name__: one for one in (failure, page, call, arguments, refusal)}
     for case in load("durable"):
         assert runners[case["function"]](case) == case["expect"], case["name"]
 

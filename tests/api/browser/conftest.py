@@ -10,9 +10,8 @@ def test_a_held_key_is_listed(box, visit):
 
 import pytest
 from console import Browser, ask, until
-from records import Tenant
-
 from kit import Sandbox, need_tools
+from records import Tenant
 
 
 @pytest.fixture(scope="session")

@@ -117,7 +117,7 @@ class IdempotencyMiddleware:
 
     def process_exception(self, request: Any, error: Exception) -> Any:
         """Answers `Declined` and the errors of durable functions."""
-        if (answer := response_to(error)) is None:
+        if (answer := response_to(error, request.headers)) is None:
             return None
         response = _to_django(answer)
         if is_routine(error):  # Django would log the 503 as an error, and mail it to the admins.

@@ -60,7 +60,7 @@ def install(app: FastAPI, client: AsyncClient | Client | None = None) -> None:
         return call
 
     async def declined(request: Request, error: Declined) -> Response:
-        status, headers, body = http_answer(error)
+        status, headers, body = http_answer(error, request_headers=request.headers)
         return Response(body, status, headers)
 
     app.add_middleware(middleware)

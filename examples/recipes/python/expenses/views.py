@@ -38,7 +38,7 @@ def submit(request: HttpRequest) -> HttpResponse:
     try:
         reimburse.start(user, form.cleaned_data["cents"], key=key, principal=user)
     except semel.SemelError as error:
-        return answer(error)
+        return answer(request, error)
     return redirect("status", key)
 
 
@@ -51,10 +51,10 @@ def show_status(request: HttpRequest, key: UUID) -> HttpResponse:
     except semel.Pending:
         return HttpResponse("Your expense is in progress.", headers={"Refresh": "5"})
     except semel.SemelError as error:  # Another user's key gets 404.
-        return answer(error)
+        return answer(request, error)
     return HttpResponse(f"Your expense is {verdict}.")
 
 
-def answer(error: semel.SemelError) -> HttpResponse:
-    status, headers, body = semel.http_answer(error)
+def answer(request: HttpRequest, error: semel.SemelError) -> HttpResponse:
+    status, headers, body = semel.http_answer(error, request_headers=request.headers)
     return HttpResponse(body, status=status, headers=headers)

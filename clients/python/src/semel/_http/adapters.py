@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any
 
 from ..errors import Declined, Pending, SemelError, _InvalidCall
 from .contract.failures import answer_for_adapter, http_answer
-from .gateway import Message, Receive, Response, Send
+from .gateway import Message, Receive, Response, Send, asgi_headers, wsgi_headers
 
 
 def draining(drain: Callable[[], Awaitable[None]], send: Send) -> Send:
@@ -22,8 +22,8 @@ def draining(drain: Callable[[], Awaitable[None]], send: Send) -> Send:
     return send_when_drained
 
 
-def response_to(error: BaseException) -> Response | None:
-    if (answer := answer_for_adapter(error)) is None:
+def response_to(error: BaseException, request_headers: Mapping[str, str]) -> Response | None:
+    if (answer := answer_for_adapter(error, request_headers)) is None:
         return None
     return Response(answer.status, list(answer.headers.items()), answer.body)
 
@@ -39,7 +39,7 @@ async def call_asgi(app: Callable[..., Awaitable[None]], scope: Message, receive
     try:
         await app(scope, receive, note_and_send)
     except SemelError as error:
-        if has_started or scope["type"] != "http" or (response := response_to(error)) is None:
+        if has_started or scope["type"] != "http" or (response := response_to(error, asgi_headers(scope))) is None:
             raise
         await response.to_asgi(send)
 
@@ -57,7 +57,7 @@ def call_wsgi(
     try:
         return app(environ, note_and_start)
     except SemelError as error:
-        if has_started or (response := response_to(error)) is None:
+        if has_started or (response := response_to(error, wsgi_headers(environ))) is None:
             raise
         return response.to_wsgi(start_response)
 
@@ -66,7 +66,7 @@ def register_with_flask(app: Any) -> None:
     """Flask lets no exception reach middleware. It picks handlers by class, so only these three can have one."""
 
     def handle(error: SemelError) -> Any:
-        status, headers, body = response_to(error) or http_answer(error)
+        status, headers, body = http_answer(error, request_headers=sys.modules["flask"].request.headers)
         return body, status, headers
 
     app = getattr(app, "__self__", app)

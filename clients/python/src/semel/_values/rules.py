@@ -136,6 +136,7 @@ PAGE_HTML: Final[str] = "<!doctype html><html lang=en><title>Your form</title><h
 PAGE_RETRY: Final[str] = "Your form is not confirmed yet. Wait a moment, and then reload this page."
 PAGE_SENT: Final[str] = "This form was already sent. Check whether it took effect before you start again."
 PAGE_REFUSED: Final[str] = "This form was not accepted. Go back, and check what you have entered."
+PAGE_DECLINED: Final[str] = "This form was declined. To try again, go back and reload the form before you fill it in."
 
 # What a response's status does to its key.
 STATUS_UNAUTHENTICATED: Final[int] = 401

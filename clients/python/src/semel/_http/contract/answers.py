@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from ..._values import rules
-from .claims import is_browser_form, preferred_wait_ms, proof_of_refusal
+from .claims import preferred_wait_ms, proof_of_refusal
 from .identity import Resolved, binds_credentials
 from .message import Request, Response
 from .outcomes import EXPOSE_HEADERS, replay
+from .pages import wants_page
 from .problems import Answer, Problem, problem_of
 from .settings import Settings
 
@@ -30,8 +31,7 @@ def refuse(settings: Settings, request: Request, problem: Problem) -> Response:
         # A webhook sender takes anything but a 2xx for a failed delivery, and may disable the endpoint.
         is_cancelled = problem.effect == "none"
         return Response(200, {} if is_cancelled else {rules.HEADER_REPLAYED: "true"}, b"")
-    is_program = any(word.encode() in request.headers.joined("accept") for word in rules.PAGE_UNLESS_ACCEPTED)
-    response = problem.response(settings, as_page=is_browser_form(request) and not is_program)
+    response = problem.response(settings, as_page=wants_page(request.headers))
     headers = {**response.headers, **dict(proof_of_refusal(request) if problem.effect == "none" else ())}
     if "origin" in request.headers:
         headers[EXPOSE_HEADERS] = rules.REPLAY_EXPOSED

@@ -12,6 +12,7 @@ from . import forms, names
 from .identity import Resolved, operation
 from .message import Request, is_ascii_text
 from .operations import principal_text
+from .pages import is_browser_form
 from .problems import Problem
 from .settings import Settings
 
@@ -56,12 +57,7 @@ def wait_ms(settings: Settings, request: Request) -> int:
     if (preferred := preferred_wait_ms(settings, request)) is not None:
         return preferred
     # After a double click, a browser shows only the second response.
-    return round(settings.wait_s * 1000) or (settings.wait_ms_max if is_browser_form(request) else 0)
-
-
-def is_browser_form(request: Request) -> bool:
-    is_form = request.headers.media_type in ("application/x-www-form-urlencoded", "multipart/form-data")
-    return is_form and b"text/html" in request.headers.joined("accept")
+    return round(settings.wait_s * 1000) or (settings.wait_ms_max if is_browser_form(request.headers) else 0)
 
 
 def kept_request(settings: Settings, request: Request, raw_body: bytes, resolved: Resolved) -> str | None:

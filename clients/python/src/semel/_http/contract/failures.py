@@ -6,12 +6,14 @@ import contextlib
 import json
 import logging
 import math
-from collections.abc import Iterator
-from typing import NamedTuple
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple, Protocol
 
 from ..._values import rules
 from ...errors import NONE, ConfigurationError, Declined, Expired, NoEffect, NotOwned, Pending, SemelError, _InvalidCall
 from ...outcome import Outcome
+from .message import Headers
+from .pages import page, wants_page
 
 log = logging.getLogger("semel")
 
@@ -19,6 +21,10 @@ _ANSWERS = {one.name: one for one in rules.CALL_ANSWERS}
 _LEVELS = {"error": logging.ERROR, "warning": logging.WARNING}
 _ANSWERABLE = "_semel_answerable"
 _OF_RESULT = "_semel_of_result"
+
+
+class _RequestHeaders(Protocol):
+    def items(self) -> Iterable[tuple[str, str]]: ...
 
 
 class HttpAnswer(NamedTuple):
@@ -32,12 +38,17 @@ class GrpcStatus(NamedTuple):
     message: str
 
 
-def http_answer(error: SemelError, *, allow_202: bool = False) -> HttpAnswer:
+def http_answer(
+    error: SemelError, *, request_headers: _RequestHeaders | None = None, allow_202: bool = False
+) -> HttpAnswer:
     """The response for an error of a durable function. It shows the error's `data`, and none of its text.
 
-    So it logs a failure that gets a 5xx. With `allow_202`, a `Pending` call gets 202 if the store has promised that it
-    goes on. Pass that only if the route's callers know that a 202 is no success, and neither middleware nor the proxy
-    protects the route. They would hold its key.
+    So it logs a failure that gets a 5xx. The body is JSON, or an HTML page if `request_headers`, such as your
+    framework's `request.headers`, show that a browser has submitted a form.
+
+    With `allow_202`, a `Pending` call gets 202 if the store has promised that it goes on. Pass that only if the route's
+    callers know that a 202 is no success, and neither middleware nor the proxy protects the route. They would hold its
+    key.
     """
     answer = _logged_answer(error)
     headers = {"cache-control": "no-store", "content-type": "application/problem+json"}
@@ -50,13 +61,18 @@ def http_answer(error: SemelError, *, allow_202: bool = False) -> HttpAnswer:
     if isinstance(error, Declined):
         # No Semel-Error header: this is an outcome, which middleware or a proxy in front should record.
         document.update(code=answer.code, retryable=False, data=error.data)
-        return HttpAnswer(answer.status, headers, _json(document).encode())
-    headers[rules.HEADER_ERROR] = answer.code
-    if answer.retryable:
-        headers["retry-after"] = str(math.ceil((error.retry_after_ms or rules.DEFAULT_RETRY_AFTER_MS) / 1000))
-    if answer.effect != NONE:
-        headers[rules.HEADER_EFFECT] = answer.effect
-    document.update(detail=answer.detail, code=answer.code, retryable=answer.retryable, effect=answer.effect)
+    else:
+        headers[rules.HEADER_ERROR] = answer.code
+        if answer.retryable:
+            headers["retry-after"] = str(math.ceil((error.retry_after_ms or rules.DEFAULT_RETRY_AFTER_MS) / 1000))
+        if answer.effect != NONE:
+            headers[rules.HEADER_EFFECT] = answer.effect
+        document.update(detail=answer.detail, code=answer.code, retryable=answer.retryable, effect=answer.effect)
+    if request_headers is not None and wants_page(Headers(request_headers.items())):
+        headers["content-type"] = rules.PAGE_TYPE
+        detail = _reason_shown(error, answer.title) if isinstance(error, Declined) else answer.detail
+        body = page(answer.code, detail, retryable=answer.retryable, effect=answer.effect)
+        return HttpAnswer(answer.status, headers, body)
     if answer.state:
         document["state"] = answer.state
     if isinstance(error, Pending) and error.data is not None:
@@ -93,9 +109,9 @@ def note_result_error(error: SemelError) -> None:
     vars(error)[_OF_RESULT] = True
 
 
-def answer_for_adapter(error: BaseException) -> HttpAnswer | None:
+def answer_for_adapter(error: BaseException, request_headers: _RequestHeaders) -> HttpAnswer | None:
     if isinstance(error, SemelError) and (isinstance(error, Declined) or vars(error).get(_ANSWERABLE)):
-        return http_answer(error)
+        return http_answer(error, request_headers=request_headers)
     return None
 
 
@@ -104,6 +120,13 @@ def is_routine(error: BaseException) -> bool:
     if not isinstance(error, Pending) or error.state not in rules.CALL_ACCEPTED_STATES:
         return False
     return error.state == "waiting" or error.__cause__ is None
+
+
+def _reason_shown(refusal: Declined, otherwise: str) -> str:
+    data = Outcome.json(200, refusal.data).value()
+    if data is None:
+        return otherwise
+    return data if isinstance(data, str) else json.dumps(data, ensure_ascii=False, separators=(",", ":"))
 
 
 def _json(value: object) -> str:

@@ -10,6 +10,7 @@ from ..._values import rules
 from ...errors import _HELD
 from ...outcome import Outcome
 from .message import Response
+from .pages import page
 from .settings import Settings
 
 CODES = {code.name: code for code in rules.CODES}
@@ -71,10 +72,7 @@ class Problem(Exception):
             document = {"error": {**error, "doc_url": url, "effect": self.effect}}
         elif as_page:
             headers["content-type"] = rules.PAGE_TYPE
-            was_sent = self.effect == "unknown" or code.name == "key_reused"
-            advice = rules.PAGE_RETRY if retryable else rules.PAGE_SENT if was_sent else rules.PAGE_REFUSED
-            detail = f"{code.name}: {self.detail}".replace("&", "&amp;").replace("<", "&lt;")
-            return Response(status, headers, rules.PAGE_HTML.format(advice=advice, detail=detail).encode())
+            return Response(status, headers, page(code.name, self.detail, retryable=retryable, effect=self.effect))
         else:
             headers["content-type"] = "application/problem+json"
             document = {"type": url, "title": code.title, "status": status, "detail": self.detail}
