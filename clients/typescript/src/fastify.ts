@@ -34,7 +34,7 @@ const HOOKED = Symbol('semel.hooked');
 /** Answers a refusal or the error of a durable function, and rethrows any other. */
 function answer(reply: FastifyReply, error: unknown): FastifyReply {
   if (!isAnswerable(error) || reply.sent || reply.raw.headersSent) throw error;
-  const { status, headers, body } = adapterAnswer(error, (name) => reply.getHeader(name));
+  const { status, headers, body } = adapterAnswer(error, reply.request.headers, (name) => reply.getHeader(name));
   return reply.code(status).headers(headers).send(Buffer.from(body));
 }
 

@@ -43,7 +43,7 @@ function replaceResponse(c: Context, { status, headers, body }: HttpResponse): v
 export async function answerErrors(c: Context, next: Next): Promise<void> {
   await next();
   if (!isAnswerable(c.error)) return;
-  const answer = adapterAnswer(c.error, (name) => c.res.headers.get(name));
+  const answer = adapterAnswer(c.error, c.req.raw.headers, (name) => c.res.headers.get(name));
   replaceResponse(c, { ...answer, body: Buffer.from(answer.body) });
   c.error = undefined;
 }

@@ -119,7 +119,8 @@ class AnswerFilter implements ExceptionFilter {
     const response = host.switchToHttp().getResponse();
     const res = response.raw ?? response;
     if (res.headersSent) return void res.destroy();
-    const { status, headers, body } = adapterAnswer(error, (name) => response.getHeader(name));
+    const request = host.switchToHttp().getRequest();
+    const { status, headers, body } = adapterAnswer(error, request.headers, (name) => response.getHeader(name));
     for (const [name, value] of Object.entries(headers)) response.header(name, value);
     return void response.status(status).send(Buffer.from(body));
   }

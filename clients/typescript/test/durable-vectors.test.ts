@@ -32,6 +32,11 @@ const functions: Record<string, (vector: Json) => unknown> = {
     const { body, ...head } = httpAnswer(errorOf(error), { allow202: allow_202 });
     return { ...head, json: JSON.parse(body), grpc: Object.values(grpcStatus(errorOf(error))) };
   },
+  page({ error, headers }) {
+    const answer = httpAnswer(errorOf(error), { requestHeaders: headers });
+    assert.deepEqual(httpAnswer(errorOf(error), { requestHeaders: new Headers(headers) }), answer);
+    return answer.body === httpAnswer(errorOf(error)).body ? null : answer;
+  },
   call(vector) {
     try {
       return identifyCall(vector.operation, vector.formerly, vector);
@@ -62,7 +67,7 @@ it('logs the error behind a 500 or a refusal by the store, and no other', (t) =>
 for (const [name, run] of Object.entries(functions)) {
   it(`passes the ${name} vectors of durable functions`, () => {
     // An input has no declared defaults.
-    const own = vectors.filter((one) => one.function === name && !one.expect.kept?.includes('EUR'));
+    const own = vectors.filter((one) => one.function === name && !one.expect?.kept?.includes('EUR'));
     assert.ok(own.length > 0);
     for (const one of own) assert.deepEqual([one.name, JSON.parse(JSON.stringify(run(one)))], [one.name, one.expect]);
   });

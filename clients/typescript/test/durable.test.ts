@@ -388,6 +388,7 @@ it('has its errors answered by the adapters', async () => {
     durable(kind === 'bug' ? Object(1n) : kind, { ...ann(), ...(kind === 'keyless' && { key: '' }) });
   const fastify = Fastify();
   await fastify.register(forFastify(semel, CALLERS));
+  fastify.addContentTypeParser('application/x-www-form-urlencoded', async () => ({}));
   await fastify.post('/:kind', { config: { idempotency: false } }, (req) => handle(req.url.slice(1))).ready();
   const inExpress = express()
     .set('env', 'test')
@@ -398,7 +399,10 @@ it('has its errors answered by the adapters', async () => {
     .use(forHono)
     .post('/:kind', (c) => handle(c.req.param('kind')));
   for (const server of [createServer(inExpress), fastify.server, createAdaptorServer(hono) as Server]) {
-    const post = caller(await listen(server));
+    const url = await listen(server);
+    const form = { method: 'POST', headers: { accept: 'text/html' }, body: new URLSearchParams({ item: 'tea' }) };
+    assert.match(await (await fetch(`${url}/keyless`, form)).text(), /<p>key_missing/);
+    const post = caller(url);
     const answers = ['declined', 'pending', 'keyless', 'bug'].map((kind) => result(post({}, `/${kind}`)));
     assert.deepEqual(await Promise.all(answers), ['declined', 'outcome_indeterminate', 'key_missing', 500]);
   }

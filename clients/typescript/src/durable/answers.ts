@@ -1,6 +1,8 @@
 // Turns the error of a call into an HTTP response or a gRPC status. conformance/http/vectors/durable.json pins both.
 
+import { HeaderLines } from '../http/contract/message.js';
 import { EXPOSE_HEADERS, mergeHeader } from '../http/contract/outcomes.js';
+import { page, wantsPage } from '../http/contract/pages.js';
 import { shouldRetryHeaders } from '../http/contract/problems.js';
 import { shared } from '../values/copies.js';
 import {
@@ -30,7 +32,12 @@ export interface HttpAnswer {
   body: string;
 }
 
+/** Those of the Fetch API, or of Node.js. */
+type RequestHeaders = Iterable<[string, string]> | Record<string, string | string[] | undefined>;
+
 export interface HttpAnswerOptions {
+  /** The request's headers. If they show that a browser has submitted a form, the body is an HTML page and not JSON. */
+  requestHeaders?: RequestHeaders;
   /**
    * Answers a `PendingError` with 202 if the store has promised that the call goes on. Set it only if the route's callers
    * know that a 202 is no success, and the route has no other effect.
@@ -39,13 +46,21 @@ export interface HttpAnswerOptions {
 }
 
 /** The response for an error of a durable function. It shows the error's `data`, and none of its text. */
-export function httpAnswer(error: SemelError, { allow202 }: HttpAnswerOptions = {}): HttpAnswer {
+export function httpAnswer(error: SemelError, { requestHeaders = [], allow202 }: HttpAnswerOptions = {}): HttpAnswer {
   let { typeUri: type, title, status, detail, code, retryable, effect, state } = loggedAnswerOf(error);
+  const lines = new HeaderLines(Symbol.iterator in requestHeaders ? requestHeaders : Object.entries(requestHeaders));
+  const isPage = wantsPage(lines);
   const headers: Record<string, string> = { 'cache-control': 'no-store', 'content-type': 'application/problem+json' };
+  if (isPage) headers['content-type'] = rules.PAGE_TYPE;
   Object.assign(headers, shouldRetryHeaders(retryable));
   if (error instanceof DeclinedError) {
     // There is no Semel-Error header, because this is an outcome that middleware or a proxy should record.
     const data = fromValue(error).json();
+    if (isPage) {
+      const reason = data ?? title;
+      detail = typeof reason === 'string' ? reason : JSON.stringify(reason);
+      return { status, headers, body: page({ code, detail, retryable, effect }) };
+    }
     return { status, headers, body: JSON.stringify({ type, title, status, code: error.code, retryable, data }) };
   }
   const pending = error instanceof PendingError ? error : undefined;
@@ -58,6 +73,7 @@ export function httpAnswer(error: SemelError, { allow202 }: HttpAnswerOptions = 
   if (retryable)
     headers['retry-after'] = String(Math.ceil((error.retryAfterMs || rules.DEFAULT_RETRY_AFTER_MS) / 1000));
   if (effect !== 'none') headers[rules.HEADER_EFFECT] = effect;
+  if (isPage) return { status, headers, body: page({ code, detail, retryable, effect }) };
   const open = { state: state || undefined, data: pending?.data ?? undefined };
   return { status, headers, body: JSON.stringify({ type, title, status, detail, code, retryable, effect, ...open }) };
 }
@@ -84,8 +100,12 @@ export function isAnswerable(error: unknown): error is SemelError {
 }
 
 /** `httpAnswer`, with headers that a page on another origin may read. `header` reads those of the response so far. */
-export function adapterAnswer(error: SemelError, header: (name: string) => unknown): HttpAnswer {
-  const answer = httpAnswer(error);
+export function adapterAnswer(
+  error: SemelError,
+  requestHeaders: RequestHeaders,
+  header: (name: string) => unknown,
+): HttpAnswer {
+  const answer = httpAnswer(error, { requestHeaders });
   answer.headers[EXPOSE_HEADERS] = mergeHeader(EXPOSE_HEADERS, rules.REPLAY_EXPOSED, header(EXPOSE_HEADERS));
   return answer;
 }

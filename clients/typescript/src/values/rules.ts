@@ -131,6 +131,7 @@ export const PAGE_HTML: string = "<!doctype html><html lang=en><title>Your form<
 export const PAGE_RETRY: string = "Your form is not confirmed yet. Wait a moment, and then reload this page.";
 export const PAGE_SENT: string = "This form was already sent. Check whether it took effect before you start again.";
 export const PAGE_REFUSED: string = "This form was not accepted. Go back, and check what you have entered.";
+export const PAGE_DECLINED: string = "This form was declined. To try again, go back and reload the form before you fill it in.";
 
 // What a response's status does to its key.
 export const STATUS_UNAUTHENTICATED: number = 401;

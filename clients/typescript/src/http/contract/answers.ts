@@ -1,10 +1,11 @@
 // The response to a request whose claim was not granted.
 import { explainHeld, heldByStep } from '../../values/errors.js';
 import * as rules from '../../values/rules.js';
-import { isBrowserForm, preferredWaitMs, proofOfRefusal } from './claims.js';
+import { preferredWaitMs, proofOfRefusal } from './claims.js';
 import { bindsCredentials, type Resolved } from './identity.js';
 import type { HttpRequest, HttpResponse } from './message.js';
 import { exposure, replay, type StoredOutcome } from './outcomes.js';
+import { wantsPage } from './pages.js';
 import { CODES, Problem } from './problems.js';
 import type { Settings } from './settings.js';
 
@@ -43,8 +44,7 @@ export function refusal(settings: Settings, request: HttpRequest, problem: Probl
     const isCancelled = problem.text.effect === 'none';
     return { status: 200, headers: isCancelled ? {} : { [rules.HEADER_REPLAYED]: 'true' }, body: Buffer.alloc(0) };
   }
-  const isProgram = rules.PAGE_UNLESS_ACCEPTED.some((word) => request.headers.joined('accept').includes(word));
-  const response = problem.toResponse(settings, isBrowserForm(request) && !isProgram);
+  const response = problem.toResponse(settings, wantsPage(request.headers));
   Object.assign(response.headers, problem.text.effect === 'none' && proofOfRefusal(request), exposure(request));
   return response;
 }

@@ -1,10 +1,11 @@
 // What a claim carries besides its identity.
 import { isName } from '../../values/limits.js';
 import * as rules from '../../values/rules.js';
-import { FORM_TYPE, formFields, withoutFields } from './forms.js';
+import { formFields, withoutFields } from './forms.js';
 import { operationName, type Resolved } from './identity.js';
 import { cut, decodeUtf8, type HttpRequest, isAsciiText } from './message.js';
 import { isSecret } from './names.js';
+import { isBrowserForm } from './pages.js';
 import { Problem } from './problems.js';
 import type { Settings } from './settings.js';
 
@@ -43,13 +44,8 @@ export function preferredWaitMs(settings: Settings, request: HttpRequest): numbe
 
 export function waitMs(settings: Settings, request: HttpRequest): number {
   // After a double click, a browser shows only the second response.
-  return preferredWaitMs(settings, request) ?? (settings.waitMs || (isBrowserForm(request) ? settings.maxWaitMs : 0));
-}
-
-export function isBrowserForm({ headers }: HttpRequest): boolean {
-  return (
-    [FORM_TYPE, 'multipart/form-data'].includes(headers.mediaType) && headers.joined('accept').includes('text/html')
-  );
+  const formWaitMs = isBrowserForm(request.headers) ? settings.maxWaitMs : 0;
+  return preferredWaitMs(settings, request) ?? (settings.waitMs || formWaitMs);
 }
 
 /** The JSON text that a resolver gets, if the request is to be kept. Throws `Problem`. */

@@ -2,6 +2,7 @@
 
 import * as rules from '../../values/rules.js';
 import type { HttpResponse } from './message.js';
+import { page } from './pages.js';
 import type { Settings } from './settings.js';
 
 export const CODES = new Map(rules.CODES.map((code) => [code.name, code]));
@@ -45,11 +46,9 @@ export class Problem extends Error {
       headers['retry-after'] = String(Math.ceil((this.retry.afterMs || rules.DEFAULT_RETRY_AFTER_MS) / 1000));
     if (effect === 'unknown') headers[rules.HEADER_EFFECT] = effect;
     if (asPage && !isStripe) {
-      const final = effect === 'unknown' || code === 'key_reused' ? rules.PAGE_SENT : rules.PAGE_REFUSED;
-      const detail = `${code}: ${this.message}`.replaceAll('&', '&amp;').replaceAll('<', '&lt;');
-      const page = rules.PAGE_HTML.replace('{advice}', shouldRetry ? rules.PAGE_RETRY : final);
       headers['content-type'] = rules.PAGE_TYPE;
-      return { status, headers, body: Buffer.from(page.replace('{detail}', () => detail)) };
+      const body = page({ code, detail: this.message, retryable: shouldRetry, effect });
+      return { status, headers, body: Buffer.from(body) };
     }
     const url = settings.problemBase + code.replaceAll('_', '-');
     const document = isStripe

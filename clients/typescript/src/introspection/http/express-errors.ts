@@ -17,9 +17,9 @@ const wrapped = new WeakSet<object>();
  * An error handler that answers the errors of durable functions with `httpAnswer`, and passes all others on. Mount it after
  * the routes, and before your own: `app.use(answerErrors)`.
  */
-export function answerErrors(error: unknown, _req: Request, res: Response, next: Next): void {
+export function answerErrors(error: unknown, req: Request, res: Response, next: Next): void {
   if (isAnswerable(error) && !res.headersSent) {
-    const { status, headers, body } = adapterAnswer(error, (name) => res.getHeader(name));
+    const { status, headers, body } = adapterAnswer(error, req.headers, (name) => res.getHeader(name));
     res.status(status).set(headers).send(Buffer.from(body));
   } else {
     next(error);
