@@ -13,7 +13,7 @@ import (
 
 // HTTPAnswer returns the response for an error of [Durable.Call] or [Run]: 422 for [Declined], 503 for [CodePending], 409
 // for a key that Run has left held, and 500 for an error that is not Semel's. It shows the data of a refusal or of [Later],
-// and no error's text, so it logs an error that gets a 500. With net/http, use semelhttp.Error.
+// and no error's text, so it logs an error that gets a 500. With net/http, use semelhttp.ServeError.
 //
 // A refusal by the store, as of an expired token, says nothing about earlier attempts with the key. It is logged too, and
 // gets a retryable 503, so that the caller keeps its key.

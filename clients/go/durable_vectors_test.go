@@ -23,6 +23,7 @@ type durableVector struct {
 		User     string `json:"user"`
 		Currency string `json:"currency"`
 	}
+	Headers  map[string]string
 	Allow202 bool `json:"allow_202"`
 	Error    struct {
 		transport.Problem
@@ -32,7 +33,7 @@ type durableVector struct {
 	}
 }
 
-func (v durableVector) failure() any {
+func (v durableVector) err() error {
 	e, answer := v.Error, claimAnswer{Reason: v.Error.Reason}
 	// It is a word, or the store's answer about an open call.
 	_, _ = json.Unmarshal(e.Answer, &answer.Answer), json.Unmarshal(e.Answer, &answer)
@@ -43,8 +44,26 @@ func (v durableVector) failure() any {
 		"no_effect": failedWithoutEffect(NoEffectRetryAfter(io.EOF, millis(e.RetryAfterMS))),
 	}[e.Kind]
 	if v.Allow202 {
-		err = Allow202(err)
+		return Allow202(err)
 	}
+	return err
+}
+
+func (v durableVector) page() any {
+	request := contract.Headers{}
+	for name, value := range v.Headers {
+		request.Add(name, value)
+	}
+	status, headers, body := HTTPAnswer(v.err())
+	page := contract.Response{Status: status, Headers: headers, Body: body}.ForRequest(request)
+	if string(page.Body) == string(body) {
+		return nil
+	}
+	return map[string]any{"status": page.Status, "headers": page.Headers, "body": string(page.Body)}
+}
+
+func (v durableVector) failure() any {
+	err := v.err()
 	status, headers, body := HTTPAnswer(err)
 	code, message := GRPCStatus(err)
 	return map[string]any{"status": status, "headers": headers, "json": json.RawMessage(body), "grpc": []any{code, message}}
@@ -104,7 +123,7 @@ func TestDurableVectors(t *testing.T) {
 	}
 	for _, v := range vectors {
 		var got any
-		run := map[string]func() any{"failure": v.failure, "call": v.call, "arguments": v.arguments, "refusal": v.refusal}[v.Function]
+		run := map[string]func() any{"failure": v.failure, "page": v.page, "call": v.call, "arguments": v.arguments, "refusal": v.refusal}[v.Function]
 		if text, _ := json.Marshal(run()); json.Unmarshal(text, &got) != nil || !reflect.DeepEqual(got, v.Expect) {
 			t.Errorf("%s: got %v, want %v", v.Name, got, v.Expect)
 		}

@@ -64,7 +64,7 @@ func isHTTPError(err error) bool { return echo.StatusCode(err) != 0 }
 // Record is the middleware that records the responses of protected routes. It calls the
 // HTTPErrorHandler for them. Add it before any middleware that looks at errors or commits a transaction.
 //
-// On any route, it answers an unhandled refusal or error of a durable function with [semelhttp.Error].
+// On any route, it answers an unhandled refusal or error of a durable function with [semelhttp.ServeError].
 func Record(next echo.HandlerFunc) echo.HandlerFunc {
 	return func(c *echo.Context) (err error) {
 		if c.Get(adapter.Key) != nil {
@@ -82,7 +82,7 @@ func Record(next echo.HandlerFunc) echo.HandlerFunc {
 		}()
 		err = next(c)
 		if adapter.Answers(err) && !isHTTPError(err) && !response.Committed {
-			semelhttp.Error(c.Response(), err)
+			semelhttp.ServeError(c.Response(), c.Request(), err)
 			err = nil
 		}
 		if _, diverted := x.Writer(); diverted && err != nil {

@@ -67,7 +67,7 @@ func serve(c *gin.Context, wrap adapter.Middleware, handler gin.HandlerFunc) {
 // Record is the middleware that records the responses of protected routes. Add it before
 // any middleware that turns errors into responses or commits a transaction.
 //
-// On any route, it answers an unhandled refusal or error of a durable function with [semelhttp.Error]. Unless the route
+// On any route, it answers an unhandled refusal or error of a durable function with [semelhttp.ServeError]. Unless the route
 // holds a key of its own, it also answers an error of [semel.Run], for which gin would send an empty 200.
 func Record(c *gin.Context) {
 	if _, installed := c.Get(adapter.Key); installed {
@@ -83,7 +83,7 @@ func Record(c *gin.Context) {
 	}()
 	c.Next()
 	if last := c.Errors.Last(); last != nil && w.answers(last.Err) && !w.Written() && w.Status() < http.StatusBadRequest {
-		semelhttp.Error(w, last.Err)
+		semelhttp.ServeError(w, c.Request, last.Err)
 	}
 	answered = w.end()
 }

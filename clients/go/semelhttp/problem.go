@@ -12,11 +12,20 @@ import (
 
 type problem = contract.Problem
 
-// Error writes the response of [semel.HTTPAnswer] for an error of a durable function or of [semel.Run], or for
-// [semel.Declined]. It needs no middleware. It logs an error that it answers with 500, since the response does not show it.
-func Error(w http.ResponseWriter, err error) {
+// ServeError writes the response of [semel.HTTPAnswer] for an error of a durable function or of [semel.Run], or for
+// [semel.Declined]. If a browser has submitted a form, the body is an HTML page and not JSON.
+//
+// It needs no middleware. It logs an error that it answers with 500, since the response does not show it.
+func ServeError(w http.ResponseWriter, r *http.Request, err error) {
+	writeResponse(w, answerTo(err).ForRequest(lowerCase(r.Header)))
+}
+
+// Error is like [ServeError], but always writes JSON.
+func Error(w http.ResponseWriter, err error) { writeResponse(w, answerTo(err)) }
+
+func answerTo(err error) contract.Response {
 	status, headers, body := semel.HTTPAnswer(err)
-	writeResponse(w, contract.Response{Status: status, Headers: headers, Body: body})
+	return contract.Response{Status: status, Headers: headers, Body: body}
 }
 
 // misconfigured reports a mistake in the order of middleware, which start-up cannot see.

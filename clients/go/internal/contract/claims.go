@@ -68,15 +68,10 @@ func (s *Settings) Wait(r *Request) time.Duration {
 	}
 	waitMs := int64(math.Round(*s.WaitS * 1000))
 	// After a double click, a browser shows only the second response.
-	if waitMs == 0 && r.isBrowserForm() {
+	if waitMs == 0 && r.Headers.isBrowserForm() {
 		waitMs = s.WaitMsMax
 	}
 	return time.Duration(waitMs) * time.Millisecond
-}
-
-func (r *Request) isBrowserForm() bool {
-	isForm := slices.Contains([]string{"application/x-www-form-urlencoded", "multipart/form-data"}, r.Headers.mediaType())
-	return isForm && strings.Contains(r.Headers.joined("accept"), "text/html")
 }
 
 // KeptRequest returns the JSON that a resolver gets, or "" if the request is not to be kept.

@@ -62,17 +62,9 @@ func (s *Settings) Render(r *Request, p *Problem) Response {
 			"type": code.StripeType, "code": code.StripeCode, "message": p.Detail, "doc_url": link, "effect": p.Effect,
 		}})}
 	}
-	isAccepted := func(word string) bool { return strings.Contains(r.Headers.joined("accept"), word) }
-	if r.isBrowserForm() && !slices.ContainsFunc(PageUnlessAccepted, isAccepted) {
-		advice := PageRefused
-		if retryable {
-			advice = PageRetry
-		} else if p.Effect == "unknown" || p.Code == ProblemReused.Code {
-			advice = PageSent
-		}
-		detail := strings.NewReplacer("&", "&amp;", "<", "&lt;").Replace(p.Code + ": " + p.Detail)
+	if r.Headers.wantsPage() {
 		headers["content-type"] = PageType
-		return Response{status, headers, []byte(strings.NewReplacer("{advice}", advice, "{detail}", detail).Replace(PageHtml))}
+		return Response{status, headers, page(p.Code, p.Detail, retryable, p.Effect)}
 	}
 	headers["content-type"] = "application/problem+json"
 	return Response{status, headers, marshal(map[string]any{

@@ -147,6 +147,7 @@ const PageHtml = "<!doctype html><html lang=en><title>Your form</title><h2>{advi
 const PageRetry = "Your form is not confirmed yet. Wait a moment, and then reload this page."
 const PageSent = "This form was already sent. Check whether it took effect before you start again."
 const PageRefused = "This form was not accepted. Go back, and check what you have entered."
+const PageDeclined = "This form was declined. To try again, go back and reload the form before you fill it in."
 
 // What a response's status does to its key.
 

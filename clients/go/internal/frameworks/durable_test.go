@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 	"net/http"
+	"strings"
 	"testing"
 
 	"github.com/gin-gonic/gin"
@@ -37,6 +38,8 @@ func TestRecordAnswersTheErrorsOfADurableFunction(t *testing.T) {
 		s.expect("400", "Idempotency-Key")
 		s.expect("422", "Idempotency-Key: declined")
 		s.expect("503", "Idempotency-Key: failed")
+		page := s.expect("422", "Idempotency-Key: declined", "Content-Type: application/x-www-form-urlencoded", "Accept: text/html")
+		test.Equal(t, strings.HasSuffix(page, "<p>declined: card"), true)
 	}
 }
 
