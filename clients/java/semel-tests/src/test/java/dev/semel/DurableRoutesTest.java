@@ -127,6 +127,16 @@ class DurableRoutesTest {
         assertThat(effects()).containsExactly(0, 0, 0);
     }
 
+    @ParameterizedTest
+    @ValueSource(strings = {"/servlet", "/moved"})
+    void aBrowsersFormGetsARefusalAsAPage(String path) throws Exception {
+        FAULTS.put("in order", new DeclinedException("<sold out>"));
+        HttpResponse<String> page = caller.post(path, "cents=7", "X-User", "ann",
+                "Content-Type", "application/x-www-form-urlencoded", "Accept", "text/html");
+        assertThat(page.statusCode()).isEqualTo(422);
+        assertThat(page.body()).endsWith("<p>declined: &lt;sold out>");
+    }
+
     @Test
     void adviceForItsCauseDoesNotFailAPendingCall() throws Exception {
         FAULTS.put("in paid", new OptimisticLockingFailureException("changed"));

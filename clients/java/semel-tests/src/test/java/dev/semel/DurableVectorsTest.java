@@ -1,5 +1,6 @@
 package dev.semel;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 
@@ -19,6 +20,7 @@ import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.ArrayList;
+import java.util.Arrays;
 import java.util.List;
 import java.util.Map;
 import java.util.logging.Logger;
@@ -81,6 +83,18 @@ class DurableVectorsTest {
             answer = one.path("allow_202").asBoolean() ? answer.allow202() : answer;
             JsonNode actual = Wire.JSON.valueToTree(Map.of("status", answer.status(), "headers", answer.headers(),
                     "json", Wire.parse(answer.body()), "grpc", List.of(answer.grpcCode(), answer.grpcMessage())));
+            assertThat(actual).as(one.get("name").asText()).isEqualTo(one.get("expect"));
+        }
+    }
+
+    @Test
+    void aBrowsersFormGetsThePublishedPages() throws IOException {
+        for (JsonNode one : vectors("page")) {
+            ErrorAnswer json = ErrorAnswer.of(error(one.get("error")));
+            ErrorAnswer answer = json.forRequest(name -> one.get("headers").path(name).textValue());
+            JsonNode actual = Arrays.equals(answer.body(), json.body()) ? Wire.JSON.nullNode()
+                    : Wire.JSON.valueToTree(Map.of("status", answer.status(), "headers", answer.headers(),
+                            "body", new String(answer.body(), UTF_8)));
             assertThat(actual).as(one.get("name").asText()).isEqualTo(one.get("expect"));
         }
     }

@@ -58,15 +58,10 @@ record ClaimDetails(Settings settings, RequestHead request) {
                 .map(seconds -> Options.min(Duration.ofSeconds(Long.parseLong(seconds.group(2))), settings.maxWait));
     }
 
-    boolean isBrowserForm() {
-        return List.of(Form.MEDIA_TYPE, Multipart.FORM_DATA).contains(request.headers().mediaType())
-                && request.headers().joined("accept").contains("text/html");
-    }
-
     Duration waitTime() {
         // After a double click, a browser shows only the second response.
-        return preferredWait()
-                .orElse(isBrowserForm() && settings.defaultWait.isZero() ? settings.maxWait : settings.defaultWait);
+        boolean waitsLongest = Page.isBrowserForm(request.headers()) && settings.defaultWait.isZero();
+        return preferredWait().orElse(waitsLongest ? settings.maxWait : settings.defaultWait);
     }
 
     /** The JSON text that a resolver gets, if the request is to be kept. */

@@ -169,7 +169,7 @@ public final class ClaimGate {
     /** Sends the {@link ErrorAnswer} for a refusal or a durable function's error. Returns false for any other. */
     public static boolean answer(Throwable error, HttpServletRequest request, HttpServletResponse response)
             throws IOException {
-        Reply reply = ErrorAnswer.forAdapter(error).orElse(null);
+        Reply reply = ErrorAnswer.forAdapter(error, request::getHeader).orElse(null);
         if (reply == null || response.isCommitted()) {
             return false;
         }

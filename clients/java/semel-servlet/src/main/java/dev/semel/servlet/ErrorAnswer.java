@@ -2,6 +2,7 @@ package dev.semel.servlet;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import com.fasterxml.jackson.databind.JsonNode;
 import com.fasterxml.jackson.databind.node.ObjectNode;
 import com.fasterxml.jackson.databind.util.RawValue;
 import dev.semel.MiddlewareSupport;
@@ -18,6 +19,7 @@ import java.util.HashMap;
 import java.util.Locale;
 import java.util.Map;
 import java.util.Optional;
+import java.util.function.UnaryOperator;
 import java.util.stream.Collectors;
 
 /**
@@ -34,8 +36,10 @@ public final class ErrorAnswer {
     private final SemelException error;
     private final Rules.CallAnswer row;
     private final boolean isAccepted;
+    private final boolean isPage;
 
-    private ErrorAnswer(SemelException error, boolean allows202) {
+    private ErrorAnswer(SemelException error, boolean allows202, boolean isPage) {
+        this.isPage = isPage;
         this.error = error;
         this.row = ROWS.get(rowOf(error));
         this.isAccepted = allows202 && error instanceof PendingException pending && pending.isAccepted()
@@ -44,7 +48,7 @@ public final class ErrorAnswer {
 
     /** Logs a programming error and a failure of the store, because the answer does not show its cause. */
     public static ErrorAnswer of(SemelException error) {
-        return new ErrorAnswer(error, false).logged();
+        return new ErrorAnswer(error, false, false).logged();
     }
 
     private ErrorAnswer logged() {
@@ -57,10 +61,10 @@ public final class ErrorAnswer {
     }
 
     /** What an adapter answers. A programming error is left to the framework, which logs it. */
-    static Optional<Reply> forAdapter(Throwable error) {
+    static Optional<Reply> forAdapter(Throwable error, UnaryOperator<String> requestHeader) {
         return Throwables.unwrap(error) instanceof SemelException own && MiddlewareSupport.isAnswerable(own)
-                ? Optional.of(new ErrorAnswer(own, false)).filter(answer -> answer.status() != INTERNAL_ERROR)
-                        .map(ErrorAnswer::logged)
+                ? Optional.of(new ErrorAnswer(own, false, false)).filter(answer -> answer.status() != INTERNAL_ERROR)
+                        .map(answer -> answer.logged().forRequest(requestHeader))
                         .map(answer -> new Reply(answer.status(), answer.headers(), Bytes.of(answer.body())))
                 : Optional.empty();
     }
@@ -70,7 +74,19 @@ public final class ErrorAnswer {
      * callers know that a 202 is no success, and the route has no other effect.
      */
     public ErrorAnswer allow202() {
-        return new ErrorAnswer(error, true);
+        return new ErrorAnswer(error, true, isPage);
+    }
+
+    /**
+     * A copy whose body is an HTML page and not JSON, if a browser has submitted a form.
+     *
+     * @param requestHeader returns the request's header of a name or null, as {@code request::getHeader} does
+     */
+    public ErrorAnswer forRequest(UnaryOperator<String> requestHeader) {
+        Headers headers = new Headers();
+        headers.addIfAbsent("content-type", requestHeader.apply("content-type"));
+        headers.addIfAbsent("accept", requestHeader.apply("accept"));
+        return new ErrorAnswer(error, isAccepted, Page.isWanted(headers));
     }
 
     public int status() {
@@ -79,8 +95,8 @@ public final class ErrorAnswer {
 
     /** By lower-case name, with the content type. */
     public Map<String, String> headers() {
-        Map<String, String> headers =
-                new HashMap<>(Map.of("cache-control", "no-store", "content-type", "application/problem+json"));
+        String type = isPage ? Rules.PAGE_TYPE : "application/problem+json";
+        Map<String, String> headers = new HashMap<>(Map.of("cache-control", "no-store", "content-type", type));
         Rules.HEADER_SHOULD_RETRY.forEach(name -> headers.put(name, Boolean.toString(row.retryable())));
         // A refusal is an outcome, which a filter or proxy in front should record.
         if (!(error instanceof DeclinedException)) {
@@ -102,6 +118,10 @@ public final class ErrorAnswer {
     }
 
     public byte[] body() {
+        if (isPage) {
+            String detail = error instanceof DeclinedException refusal ? reasonShown(refusal) : row.detail();
+            return Page.of(code(), detail, row.retryable(), row.effect()).getBytes(UTF_8);
+        }
         ObjectNode body = Wire.object().put("type", row.typeUri()).put("title", row.title()).put("status", status());
         if (error instanceof DeclinedException refusal) {
             body.put("code", code()).put("retryable", false).putRawValue("data", new RawValue(refusal.json()));
@@ -130,6 +150,14 @@ public final class ErrorAnswer {
         // gRPC percent-encodes its message, and a client may turn over 8 KiB of trailers into a reason to retry.
         int size = Bytes.utf8(refusal.json()).chars().map(one -> one == '%' || one > '~' ? 3 : 1).sum();
         return row.code() + ": " + (size > Rules.CALL_GRPC_DATA_BYTES_MAX ? "null" : refusal.json());
+    }
+
+    private String reasonShown(DeclinedException refusal) {
+        JsonNode data = Wire.parse(refusal.json().getBytes(UTF_8));
+        if (data.isNull()) {
+            return row.title();
+        }
+        return data.isTextual() ? data.asText() : data.toString();
     }
 
     private String code() {

@@ -57,23 +57,16 @@ final class Problem extends Exception {
             status = code().equals(Rules.PROBLEM_REUSED.code()) ? Rules.STRIPE_KEY_REUSED_STATUS : status;
             body.putObject("error").put("type", code.stripeType()).put("code", code.stripeCode())
                     .put("message", getMessage()).put("doc_url", url).put("effect", text.effect());
-        } else if (new ClaimDetails(settings, request).isBrowserForm()
-                && Rules.PAGE_UNLESS_ACCEPTED.stream().noneMatch(request.headers().joined("accept")::contains)) {
+        } else if (Page.isWanted(request.headers())) {
             headers.put("content-type", Rules.PAGE_TYPE);
-            return new Reply(status, headers, Bytes.utf8(page(code)));
+            String page = Page.of(code(), getMessage(), isRetryable(code), text.effect());
+            return new Reply(status, headers, Bytes.utf8(page));
         } else {
             headers.put("content-type", "application/problem+json");
             body.put("type", url).put("title", code.title()).put("status", status).put("detail", getMessage())
                     .put("code", code()).put("retryable", isRetryable(code)).put("effect", text.effect());
         }
         return new Reply(status, headers, Bytes.utf8(body.toString()));
-    }
-
-    private String page(Rules.ErrorCode code) {
-        boolean wasSent = text.effect().equals("unknown") || code().equals(Rules.PROBLEM_REUSED.code());
-        String advice = wasSent ? Rules.PAGE_SENT : Rules.PAGE_REFUSED;
-        return Rules.PAGE_HTML.replace("{advice}", isRetryable(code) ? Rules.PAGE_RETRY : advice)
-                .replace("{detail}", (code() + ": " + getMessage()).replace("&", "&amp;").replace("<", "&lt;"));
     }
 
     /** An SDK's automatic retries come within seconds, which is too soon for a key that waits for an operator. */

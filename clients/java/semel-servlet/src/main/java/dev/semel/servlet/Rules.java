@@ -109,6 +109,8 @@ final class Rules {
     static final String PAGE_SENT = "This form was already sent. Check whether it took effect before you "
         + "start again.";
     static final String PAGE_REFUSED = "This form was not accepted. Go back, and check what you have entered.";
+    static final String PAGE_DECLINED = "This form was declined. To try again, go back and reload the form "
+        + "before you fill it in.";
 
     // What a response's status does to its key.
     static final int STATUS_UNAUTHENTICATED = 401;
