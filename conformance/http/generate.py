@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from emitters import go, java, python, rust, rust_client, typescript
+from emitters import go, java, python, rust, rust_client, rust_page, typescript
 from emitters.model import sections
 
 HERE = Path(__file__).resolve().parent
@@ -30,7 +30,7 @@ def main() -> int:
     if (digest := frozen_digest(rules)) != FROZEN_DIGEST:
         sys.exit(f"a frozen section of rules.json has changed (digest {digest}); add a new section instead")
     stale = False
-    for emitter in (go, java, python, rust, rust_client, typescript):
+    for emitter in (go, java, python, rust, rust_client, rust_page, typescript):
         path, content = ROOT / emitter.PATH, ("\n".join(emitter.emit(sections(rules))) + "\n").encode()
         if path.exists() and path.read_bytes() == content:
             continue

@@ -25,7 +25,7 @@ def literal(kind: str, value: Any) -> str:
 def emit(sections: list[Section]) -> Iterator[str]:
     yield f"//! The HTTP contract's constants.\n// {NOTICE}"
     yield '#![allow(dead_code, reason = "some apply to middleware alone")]'
-    yield from items([one for one in sections if one.constants[0].name != "call_answers"])
+    yield from items([one for one in sections if not one.constants[0].name.startswith(("call_answers", "page_"))])
 
 
 def items(sections: list[Section]) -> Iterator[str]:

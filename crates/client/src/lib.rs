@@ -68,14 +68,16 @@
 //! | collect metrics and traces | [`Builder::on_event`], [`Builder::spans`] |
 //! | test your code | the module `testing` (feature `testing`) |
 
-// The layers, from the lowest: values, stored, transport, reconcile, attempt, run, receipts, durable, resolver, builder,
-// otel and testing. Each imports only those before it, which `tests/client/layers.rs` checks.
+// The layers, from the lowest: page, values, stored, transport, reconcile, attempt, run, receipts, durable, resolver,
+// builder, otel and testing. Each imports only those before it, which `tests/client/layers.rs` checks.
 mod attempt;
 mod builder;
 #[cfg(feature = "serde")]
 mod durable;
 #[cfg(feature = "opentelemetry")]
 mod otel;
+#[doc(hidden)]
+pub mod page;
 #[cfg(feature = "postgres")]
 pub mod receipts;
 mod reconcile;

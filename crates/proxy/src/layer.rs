@@ -59,7 +59,7 @@ use futures_util::future::BoxFuture;
 use http::{Request, Response, Uri, request};
 use http_body_util::BodyExt;
 use hyper::body::Body as HttpBody;
-use semel_client::{Builder, Client, Error, OnFailure, with_traceparent};
+use semel_client::{Builder, Client, Error, OnFailure, page, with_traceparent};
 use tower::{Layer, Service};
 
 pub use crate::protocol::{
@@ -78,7 +78,7 @@ use crate::{
     },
     protocol::{
         body::{self, Body, BoxError},
-        browser, claim, grpc, identity,
+        claim, grpc, identity,
         options::{Invalid, refuse_if},
         path,
         problem::Problem,
@@ -400,7 +400,7 @@ where
                 Err(problem) => (layer.engine.tell(&problem), true),
             };
             let (cross_origin, is_grpc) = (CrossOrigin::of(&head), grpc::is_grpc(&head.headers));
-            let wants_page = is_own && browser::wants_page(&head.headers);
+            let wants_page = is_own && page::is_wanted(&head.headers);
             let mut response =
                 layer.engine.present(response, selection.rules, cross_origin.as_ref(), is_grpc, wants_page);
             // An error that the handler of a keyed request has relayed says that its effect is unknown by now.

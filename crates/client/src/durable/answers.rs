@@ -1,8 +1,8 @@
 //! Turns the error of a call into an HTTP response or a gRPC status. `conformance/http/vectors/durable.json` pins both.
 
-use http::{Response, response};
+use http::{HeaderMap, HeaderValue, Response, header, response};
 use semel_core::refusal::{Code, Effect};
-use serde_json::json;
+use serde_json::{Value, json};
 use tonic::Status;
 
 use super::rules::{
@@ -10,7 +10,7 @@ use super::rules::{
     CALL_GRPC_DATA_BYTES_MAX, CallAnswer,
 };
 use crate::{
-    CallError, Declined, Done, Error, StepError,
+    CallError, Declined, Done, Error, StepError, page,
     transport::link::ms,
     values::{
         done::CANCELLED,
@@ -40,8 +40,28 @@ impl CallError {
         self.response(false)
     }
 
-    /// The same, but 202 for a pending call that the store has promised to go on with. Use it only if the route's
-    /// callers know that a 202 is no success, and the route has no other effect.
+    /// The same, but with an HTML page in place of JSON if the request's headers show that a browser has submitted a
+    /// form.
+    pub fn http_response_for(&self, request: &HeaderMap) -> Response<String> {
+        let mut response = self.http_response();
+        if page::is_wanted(request) {
+            let CallAnswer { code, title, detail, retryable, effect, .. } = CallAnswer::named(self.answer_name());
+            let detail = match self {
+                Self::Declined(refusal) => match refusal.data() {
+                    Value::Null => title.to_owned(),
+                    Value::String(sentence) => sentence.clone(),
+                    data => data.to_string(),
+                },
+                _ => detail.to_owned(),
+            };
+            response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(page::CONTENT_TYPE));
+            *response.body_mut() = page::html(code, &detail, retryable, effect);
+        }
+        response
+    }
+
+    /// Like [`http_response`](Self::http_response), but 202 for a pending call that the store has promised to go on
+    /// with. Use it only if the route's callers know that a 202 is no success, and the route has no other effect.
     pub fn http_response_allowing_202(&self) -> Response<String> {
         self.response(matches!(self, Self::Pending(pending) if pending.is_accepted()))
     }

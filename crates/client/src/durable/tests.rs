@@ -85,6 +85,21 @@ fn answers() {
 }
 
 #[test]
+fn pages() {
+    check("page", |case| {
+        let lines = case["headers"].as_object().unwrap().iter();
+        let request = lines.map(|(name, line)| (name.parse().unwrap(), text(line).parse().unwrap())).collect();
+        let error = error_of(&case["error"]);
+        let (head, body) = error.http_response_for(&request).into_parts();
+        if body == *error.http_response().body() {
+            return Value::Null;
+        }
+        let headers: Value = head.headers.iter().map(|(name, line)| (name.as_str(), line.to_str().unwrap())).collect();
+        json!({ "status": head.status.as_u16(), "headers": headers, "body": body })
+    });
+}
+
+#[test]
 fn record_names() {
     check("call", |case| {
         let all: Vec<_> =

@@ -71,7 +71,7 @@ fn check(source: &str, layers: &[&str]) {
 
 #[test]
 fn no_import_of_the_client_runs_upward() {
-    let layers = "values stored transport reconcile attempt run receipts durable resolver builder otel testing";
+    let layers = "page values stored transport reconcile attempt run receipts durable resolver builder otel testing";
     check("src", &Vec::from_iter(words(layers)));
 }
 

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use http::{HeaderValue, Response, request};
-use semel_client::{Client, Operation};
+use semel_client::{Client, Operation, page};
 use semel_core::refusal::Code;
 use semel_runtime::entropy;
 
 use crate::protocol::{
     body::{self, Body, Spooled},
-    bounds, browser, callers,
+    bounds, callers,
     fingerprint::Fingerprints,
     json_rpc,
     key::{self, Key},
@@ -61,7 +61,7 @@ impl Intent<'_> {
     pub(crate) fn wait(&self) -> Duration {
         let configured = self.keyed.rules.wait.filter(|wait| !wait.is_zero());
         // After a double click, a browser shows only the second response.
-        let of_form = || browser::is_form(&self.head.headers).then_some(self.route.wait_max);
+        let of_form = || page::is_browser_form(&self.head.headers).then_some(self.route.wait_max);
         let wait = self.preferred_wait().or(configured).or_else(of_form).unwrap_or_default();
         let follows_question = self.json_rpc().is_some_and(json_rpc::Call::continues) && !self.keyed.is_later_round;
         if follows_question { wait.max(bounds::MCP_ROUND_WAIT) } else { wait }

@@ -472,14 +472,16 @@ async fn answer() {
                 &options,
                 CrossOrigin::of(&run.head).as_ref(),
                 false,
-                crate::protocol::browser::wants_page(&run.head.headers),
+                semel_client::page::is_wanted(&run.head.headers),
             )
             .into_parts();
         claim::prove_refusal(&run.head, &mut head.headers);
         let body = body.collect().await.unwrap().to_bytes();
         let headers: Value = head.headers.iter().map(|(name, value)| (name.as_str(), from_latin1(value))).collect();
         let mut got = json!({"status": head.status.as_u16(), "headers": headers});
-        if !head.headers.contains_key(rules::HEADER_ERROR) || head.headers["content-type"] == rules::PAGE_TYPE {
+        if !head.headers.contains_key(rules::HEADER_ERROR)
+            || head.headers["content-type"] == semel_client::page::CONTENT_TYPE
+        {
             return Ok(with_body(got, &body));
         }
         got["json"] = serde_json::from_slice(&body).unwrap();

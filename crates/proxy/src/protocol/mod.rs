@@ -3,7 +3,6 @@
 pub(crate) mod answer;
 pub mod body;
 pub(crate) mod bounds;
-pub(crate) mod browser;
 pub(crate) mod call;
 pub(crate) mod callers;
 pub(crate) mod claim;

@@ -3,6 +3,7 @@
 use std::{borrow::Cow, fmt::Display, sync::Arc, time::Duration};
 
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
+use semel_client::page;
 use semel_core::{
     json::Json,
     limits, problems,
@@ -203,14 +204,7 @@ pub(crate) fn as_stripe_error(response: &mut Response<Body>, naming: &Naming) {
 /// Rewrites one of the proxy's own errors as an HTML page.
 pub(crate) fn as_page(response: &mut Response<Body>) {
     let Some(problem) = response.extensions().get::<Problem>() else { return };
-    let advice = if problem.is_retryable() {
-        rules::PAGE_RETRY
-    } else if problem.effect != Effect::None || problem.code == Code::KeyReused {
-        rules::PAGE_SENT
-    } else {
-        rules::PAGE_REFUSED
-    };
-    let detail = format!("{}: {}", problem.code.as_str(), problem.detail).replace('&', "&amp;").replace('<', "&lt;");
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(rules::PAGE_TYPE));
-    *response.body_mut() = body::full(rules::PAGE_HTML.replace("{advice}", advice).replace("{detail}", &detail));
+    let html = page::html(problem.code.as_str(), &problem.detail, problem.is_retryable(), problem.effect.as_str());
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(page::CONTENT_TYPE));
+    *response.body_mut() = body::full(html);
 }

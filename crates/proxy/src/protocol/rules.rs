@@ -124,18 +124,6 @@ pub(crate) const LOGIN_PAGES: &[&str] = &[
     "/login", "/log-in", "/log_in", "/logon", "/signin", "/sign-in", "/sign_in",
 ];
 
-// An error as HTML, unless `Accept` shows a program. Java's default has text/html and image/gif.
-pub(crate) const PAGE_UNLESS_ACCEPTED: &[&str] = &["json", "image/gif"];
-pub(crate) const PAGE_TYPE: &str = "text/html; charset=utf-8";
-#[rustfmt::skip]
-pub(crate) const PAGE_HTML: &str = "<!doctype html><html lang=en><title>Your form</title><h2>{advice}</h2><p>{detail}";
-#[rustfmt::skip]
-pub(crate) const PAGE_RETRY: &str = "Your form is not confirmed yet. Wait a moment, and then reload this page.";
-#[rustfmt::skip]
-pub(crate) const PAGE_SENT: &str = "This form was already sent. Check whether it took effect before you start again.";
-#[rustfmt::skip]
-pub(crate) const PAGE_REFUSED: &str = "This form was not accepted. Go back, and check what you have entered.";
-
 // What a response's status does to its key.
 pub(crate) const STATUS_UNAUTHENTICATED: u16 = 401;
 pub(crate) const STATUS_FAILED: &[u16] = &[401, 407, 421, 423, 425, 429];

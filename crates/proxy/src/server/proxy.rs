@@ -14,6 +14,7 @@ use hyper::{
     upgrade,
 };
 use hyper_util::rt::TokioIo;
+use semel_client::page;
 use semel_core::{limits, refusal::Code};
 use semel_runtime::{failures::Cause, task::spawn, traces};
 use tokio::{
@@ -30,7 +31,6 @@ use crate::{
     },
     protocol::{
         body::{self, Body, IdleTimeoutBody},
-        browser,
         call::Call,
         callers::CallerKind,
         grpc, path,
@@ -89,7 +89,7 @@ impl Proxy {
         let is_http_1 = request.version() < Version::HTTP_2;
         let waits = request.headers().contains_key(header::EXPECT);
         let is_grpc = !is_http_1 && grpc::is_grpc(request.headers());
-        let wants_page = browser::wants_page(request.headers());
+        let wants_page = page::is_wanted(request.headers());
         let (head, incoming) = request.into_parts();
         let (began, selection, cross_origin) = (Instant::now(), self.routes.select(&head), CrossOrigin::of(&head));
         let parent = traces::parent(&head.headers);
