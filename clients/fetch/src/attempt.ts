@@ -1,7 +1,6 @@
 // Sends one attempt, and says what its response proves. CORS can hide any header, so a missing one proves nothing.
 
 const ERROR_BYTES_MAX = 65_536;
-const DECLINED_TYPE = 'https://docs.rs/semel/latest/semel/problems/#declined';
 
 export interface Attempt {
   /**
@@ -100,10 +99,14 @@ export function combine(before: Attempt | undefined, now: Attempt): Attempt {
   return isRecorded ? { ...before, ...repeated, recorded: true } : now;
 }
 
-/** A `Declined` is stored before it is sent, so it is the outcome of every attempt with the key. */
+/**
+ * A `Declined` is stored before it is sent, so it is the outcome of every attempt with the key. An application or a
+ * provider may use the same code for an error that proves nothing, so the other members must be Semel's too.
+ */
 function isDeclined(text: string): boolean {
   try {
-    return JSON.parse(text).type === DECLINED_TYPE;
+    const { code, status, retryable, data } = JSON.parse(text);
+    return code === 'declined' && status === 422 && retryable === false && data !== undefined;
   } catch {
     return false;
   }

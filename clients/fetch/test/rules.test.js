@@ -229,3 +229,16 @@ test('the errors of durable functions are read correctly, also if CORS hides the
   const result = await createIntents(options).send('order', API);
   assert.deepEqual([result.state, result.reason, await result.response.json()], ['refused', 'declined', json]);
 });
+
+test("a decline is recognized by its code, but an application's own `declined` is not", () => {
+  const cases = JSON.parse(read('../../../conformance/http/vectors/durable.json'));
+  const kindOf = (body, headers) => classify(422, new Headers(headers), JSON.stringify(body)).kind;
+  for (const name of ['declined', 'declined without data']) {
+    const { json } = cases.find((one) => one.name === name).expect;
+    for (const type of [json.type, 'https://shop.example/errors#declined', undefined])
+      assert.equal(kindOf({ ...json, type }), 'replayed_refusal', name);
+    assert.equal(kindOf(json, { 'semel-effect': 'unknown' }), 'unknown');
+    for (const member of ['code', 'status', 'retryable', 'data'])
+      assert.equal(kindOf({ ...json, [member]: undefined }), 'refusal', member);
+  }
+});
