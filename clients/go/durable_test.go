@@ -53,7 +53,7 @@ func TestDurableRefusesBadInputBeforeAnyEffect(t *testing.T) {
 		test.Equal(t, semel.Decide(err).Action, semel.ActionDeadLetter)
 	}
 	_, err := semel.NewDurable(client, "other", never, "POST /orders/{id}")
-	test.Mentions(t, err, "keep the route's middleware")
+	test.Mentions(t, err, "off the route")
 	_, err = semel.NewDurable(client, "other", func(context.Context, chan int) (int, error) { return 0, nil })
 	test.Mentions(t, err, "not JSON-serializable")
 }

@@ -67,8 +67,9 @@ func (w *worker) register(f *function) error {
 		case i > contract.LimitFormerOperations:
 			return misconfigured("list at most %d former names", contract.LimitFormerOperations)
 		case i > 0 && contract.IsTemplate(name):
-			return misconfigured("the keys of %q are stored under each request's own path; don't list it, and keep the "+
-				"route's middleware in front of the function, with its operation unchanged", name)
+			return misconfigured("the keys of %q are stored under each request's own path, so a function can't find them; "+
+				"first give the route's middleware an Operation, and this path in WithFormerly; once the old keys have "+
+				"expired, list that operation here, and take the middleware off the route", name)
 		case w.functions[name] != nil:
 			return misconfigured("the client already has a durable function %q; register it once, or choose another name", name)
 		case len(w.functions)+i >= maxFunctionNames:

@@ -134,7 +134,7 @@ def test_bad_definitions_and_calls_name_their_fix(client, events):
         "ordinary parameter": lambda: client.durable("g")(lambda steps, *rest: None),
         "AsyncClient": lambda: client.durable("g")(asyncio.sleep),
         "name the function": lambda: client.durable(must_not_run),
-        "middleware in front": lambda: client.durable("g", formerly=["POST /orders/{id}"]),
+        "off the route": lambda: client.durable("g", formerly=["POST /orders/{id}"]),
         "in the running event loop": semel.AsyncClient(client).start_worker,
     }.items():
         with pytest.raises(ConfigurationError, match=advice):

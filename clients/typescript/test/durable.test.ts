@@ -60,7 +60,7 @@ it('refuses bad definitions and calls before any claim', async () => {
   await assert.rejects(call(1, undefined as never), { code: 'key_missing' });
   await assert.rejects(call(1, { key: 'k', principal: String({}) }), { code: 'principal_missing' });
   assert.throws(() => client.durable('new', mustNotRun, { formerly: ['any'] }), /already has/);
-  assert.throws(() => client.durable('new', mustNotRun, { formerly: ['POST /carts/:id'] }), /in front of/);
+  assert.throws(() => client.durable('new', mustNotRun, { formerly: ['POST /carts/:id'] }), /off the route/);
 });
 
 it('refuses bad arguments of a step before any effect, and a result by its type', async () => {

@@ -19,8 +19,9 @@ export function checkNames(name: string, formerly: readonly string[]): void {
   const template = formerly.find(isTemplate);
   if (!template) return;
   throw new ConfigurationError(
-    `formerly: the keys of "${template}" are stored under each request's own path. Don't list it, and keep the ` +
-      "route's middleware in front of the function, with its operation unchanged.",
+    `formerly: the keys of "${template}" are stored under each request's own path, so a function can't find them. ` +
+      "First give the route's middleware an `operation`, with this path in its `formerly`. Once the old keys have " +
+      'expired, list that operation here, and take the middleware off the route.',
   );
 }
 

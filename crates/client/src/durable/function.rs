@@ -79,8 +79,9 @@ impl<I: Serialize + DeserializeOwned + PartialEq, O: DeserializeOwned> Durable<I
         }
         if names::is_template(name) {
             let problem = format!(
-                "the keys of {name:?} are stored under each request's own path; don't list it, and keep the route's \
-                 layer in front of the function, with its operation unchanged"
+                "the keys of {name:?} are stored under each request's own path, so a function can't find them; first \
+                 give the route's layer an `operation`, with this path in its `formerly`; once the old keys have \
+                 expired, list that operation here, and take the layer off the route"
             );
             return Err(Error::setting("formerly", problem));
         }

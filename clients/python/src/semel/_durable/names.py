@@ -25,8 +25,9 @@ def operations(name: str, formerly: Sequence[str]) -> list[str]:
         raise ConfigurationError(f"formerly: list at most {rules.LIMIT_FORMER_OPERATIONS} names")
     if template := next(filter(is_template, former), None):
         raise ConfigurationError(
-            f"formerly: the keys of {template!r} are stored under each request's own path; don't list it, and keep the "
-            "route's middleware in front of the function, with its operation unchanged"
+            f"formerly: the keys of {template!r} are stored under each request's own path, so a function can't find "
+            "them. First give the route's middleware an `operation`, with this path in its `formerly`. Once the old "
+            "keys have expired, list that operation here, and take the middleware off the route"
         )
     return [name, *former]
 

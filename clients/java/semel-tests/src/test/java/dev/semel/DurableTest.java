@@ -125,7 +125,7 @@ class DurableTest {
         assertThatThrownBy(() -> checkout.call(new Cart("tea"), "k", "ann")).hasMessageContaining("exact types");
         assertThatThrownBy(() -> checkout.call("x".repeat(64 << 10), "k", "ann")).hasMessageContaining("pass its id");
         assertThatThrownBy(() -> DurableFunctions.of(client).register("pay", Cart.class, Cart.class,
-                (steps, cart) -> cart, "POST /orders/{id}")).hasMessageContaining("middleware in front");
+                (steps, cart) -> cart, "POST /orders/{id}")).hasMessageContaining("off the route");
         assertThat(effects).isEmpty();
     }
 

@@ -37,8 +37,9 @@ public record CallNames(String name, List<String> formerly) {
         }
         if (formerly.stream().anyMatch(RouteOperations::isTemplate)) {
             throw new ConfigurationException("A route with path variables stores each key under its request's own "
-                    + "path. Don't list it, and keep the middleware in front of the function, with its operation "
-                    + "unchanged.");
+                    + "path, so a function can't find them. First give the route's middleware an operation, with this "
+                    + "path in its formerly. Once the old keys have expired, list that operation here, and take the "
+                    + "middleware off the route.");
         }
     }
 
