@@ -1,9 +1,16 @@
 package semel
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"net"
+	"os"
+	"slices"
+	"strings"
+	"syscall"
 	"time"
 
 	"github.com/semel-db/semel/clients/go/internal/call"
@@ -231,7 +238,7 @@ func IsNoEffect(err error) bool {
 	return false
 }
 
-// describe returns what is stored about a handler's error: by default the first type that is not a mere wrapper.
+// describe returns what is stored about a handler's error. Its text may quote the request, so that is left out by default.
 func describe(err error, withText bool) string {
 	if withText {
 		return fmt.Sprint(err)
@@ -242,11 +249,44 @@ func describe(err error, withText bool) string {
 	if ErrorCode(err) == CodeNeedsPerson {
 		return details(err).Reason
 	}
-	name := fmt.Sprintf("%T", err)
-	if _, marked := err.(noEffect); marked || name == "*fmt.wrapError" {
-		return describe(errors.Unwrap(err), false)
+	return cmp.Or(kindsOf(err), "an error whose text is not stored; see the application's log, or set WithFailureText")
+}
+
+// fixedErrors have a text that never changes, and stand for what other languages have a class for.
+var fixedErrors = []error{
+	context.Canceled, context.DeadlineExceeded, io.EOF, io.ErrUnexpectedEOF, net.ErrClosed, os.ErrDeadlineExceeded,
+	os.ErrNotExist, os.ErrPermission,
+}
+
+// kindsOf names an error and its causes, as in "*url.Error: *net.OpError: *os.SyscallError: connection refused". It leaves
+// out the types of [errors.New], [errors.Join] and [fmt.Errorf], which say nothing.
+func kindsOf(err error) string {
+	const causesMax = 16 // A chain may be circular.
+	var kinds []string
+	for pending, seen := []error{err}, 0; len(pending) > 0 && seen < causesMax; seen++ {
+		err, pending = pending[0], pending[1:]
+		name := fmt.Sprintf("%T", err)
+		_, isErrno := err.(syscall.Errno)
+		_, isMark := err.(noEffect)
+		switch {
+		case isErrno, slices.Contains(fixedErrors, err):
+			kinds = append(kinds, err.Error())
+		case err != nil && !isMark && !strings.HasPrefix(name, "*errors.") && !strings.HasPrefix(name, "*fmt."):
+			kinds = append(kinds, name)
+		}
+		pending = append(causesOf(err), pending...)
 	}
-	return name
+	return strings.Join(slices.Compact(kinds), ": ")
+}
+
+func causesOf(err error) []error {
+	if joined, ok := err.(interface{ Unwrap() []error }); ok {
+		return slices.Clone(joined.Unwrap())
+	}
+	if cause := errors.Unwrap(err); cause != nil {
+		return []error{cause}
+	}
+	return nil
 }
 
 func leaseLapsed(cause error) error {

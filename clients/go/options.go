@@ -110,8 +110,8 @@ func WithReportsMax(count, bytes int) Option {
 	return func(s *settings) { s.reportsMax, s.reportBytesMax = count, bytes }
 }
 
-// WithFailureText stores the text of a handler's error as the record's reason, unencrypted. By default only its type is
-// stored, because the text may quote the request.
+// WithFailureText stores the text of a handler's error as the record's reason, unencrypted. The text may quote the
+// request, so by default only the types of the error and its causes are stored, and fixed texts such as "connection refused".
 func WithFailureText(store bool) Option { return func(s *settings) { s.failureText = store } }
 
 // WithOnEvent adds a hook for metrics and traces. It is called from many goroutines and must not block. A panic in it is

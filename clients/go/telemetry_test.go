@@ -2,10 +2,15 @@ package semel_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io"
+	"net"
 	"net/http"
+	"net/url"
 	"strconv"
 	"sync"
+	"syscall"
 	"testing"
 
 	semel "github.com/semel-db/semel/clients/go"
@@ -46,6 +51,21 @@ func TestEventsAndTraceContext(t *testing.T) {
 	}
 	test.Equal(t, runs.lines, []string{"run ran", "run replayed", "run failed", "run indeterminate", "run no_effect", "run ran"})
 	test.Equal(t, calls.lines[:3], []string{"claim ok", "begin ok", "complete ok"})
+}
+
+func TestReasonNamesTheCausesAndQuotesNoData(t *testing.T) {
+	client := test.Client(t, semel.Config{})
+	post := func(cause error) error { return &url.Error{Op: "Post", URL: "https://bank.test/4242", Err: cause} }
+	for want, err := range map[string]error{
+		"*url.Error: context deadline exceeded":        fmt.Errorf("card 4242: %w", post(context.DeadlineExceeded)),
+		"*url.Error: *net.OpError: connection refused": post(&net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}),
+		"EOF: *url.Error": errors.Join(io.EOF, post(errors.New("card 4242"))),
+		"an error whose text is not stored; see the application's log, or set WithFailureText": errors.New("card 4242"),
+	} {
+		params := test.Params()
+		run(client, params, 1, err)
+		test.Equal(t, test.Must(client.Get(t.Context(), params.ID())).Reason, "the handler failed: "+want)
+	}
 }
 
 func TestReasonIsTheErrorsType(t *testing.T) {
