@@ -14,7 +14,7 @@ var addedRejections = map[string]string{
 	"asked":      "Added(%q) is asked twice, or after its step; ask once, and keep the answer in a variable",
 	"unexpected": "%q comes before the step for which Added was true; begin that one next",
 	"restored": "Added(%q) has no answer, because a restore may have lost steps of this call; " +
-		"check which it has run, and then run `semel continue`",
+		"check which it has run, and then continue the call",
 }
 
 // Added reports whether this call takes a step that a deploy has inserted. It is false for a call that has passed the step's

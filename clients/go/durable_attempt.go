@@ -242,7 +242,7 @@ func (a *durableAttempt) reason() string {
 	case a.driver.Protocol.Failure == protocol.CauseLater:
 		return fmt.Sprintf("the step `%s` waits for its outcome", step)
 	case ErrorCode(err) == CodeNeedsPerson:
-		return fmt.Sprintf("the step `%s` needs a person: %s", step, details(err).Reason)
+		return fmt.Sprintf("the step `%s` is held: %s", step, details(err).Reason)
 	case step != "":
 		return a.explain(fmt.Sprintf("the step `%s`", step), err)
 	}
@@ -300,7 +300,7 @@ func pending(id RecordID, reason string, cause error) *Error {
 
 var activityReasons = map[Activity]string{
 	ActivityQueued: "it is queued, and no attempt is running", ActivityRunning: "another attempt is running",
-	ActivityWaiting: "a step waits for its outcome", ActivityHeld: "it needs a person",
+	ActivityWaiting: "a step waits for its outcome", ActivityHeld: "it waits for a person",
 }
 
 // answered adds to a pending call's error what the store has said, and words it accordingly.
@@ -320,9 +320,9 @@ func (e *Error) answered(isAccepted bool, call openCall) *Error {
 	if e.activity == ActivityQueued || e.activity == ActivityWaiting {
 		e.RetryAfter = millis(call.RetryAfterMS)
 	}
-	switch e.Message = "the call is pending (" + e.Reason + "); "; {
+	switch e.Message = "the call has not finished (" + e.Reason + "); "; {
 	case e.held != "":
-		e.Message += "it is held (" + e.held + "), see `semel get`"
+		e.Message += "it is held (" + e.held + "); " + findHeld
 	case !waits.Until.IsZero():
 		e.Message += "it waits until " + waits.Until.Format(time.RFC3339) + ", or for a wake"
 	case e.isAccepted:

@@ -404,7 +404,7 @@ func (p *itemPass[T]) ending() (none Outcome, _ error) {
 		return none, err
 	case p.source.conflict != "" && !p.hasStopped && !counts.Accepted:
 		const format = "different items have the id %q, and only the first has run; give the others ids of their own, or leave them " +
-			"out, and then run `semel continue`"
+			"out, and then continue the call"
 		return none, NeedsPerson(fmt.Sprintf(format, p.source.conflict))
 	case ErrorCode(p.failure) == CodeNoEffect && p.hasStopped && time.Until(p.lookAt) > 0:
 		// An earlier attempt would only be refused, and its wait would hide this failure.

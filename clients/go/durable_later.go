@@ -133,7 +133,7 @@ type check struct {
 func (c *check) fits(s step) error {
 	switch {
 	case s.method.OnFailure != OnFailureHold && s.method.OnFailure != OnFailureResend:
-		return misconfigured("the step %q is never in doubt; give a Check only to Once or Resend", s.name)
+		return misconfigured("the step %q never has an unknown outcome; give a Check only to Once or Resend", s.name)
 	case c.ask == nil, c.resultType != reflect.TypeOf(s.result.pointer()):
 		return misconfigured("the Check of the step %q needs a function that finds a %v", s.name, reflect.TypeOf(s.result.pointer()).Elem())
 	case c.settlesAfter < call.MinDuration || c.settlesAfter > maxWait:

@@ -89,7 +89,7 @@ func TestDurableMistakeInACheckIsRefusedBeforeTheEffect(t *testing.T) {
 		"needs a function": once(semel.Check[int64](nil, time.Minute)),
 		"5*time.Minute":    once(semel.Check(find, 300)),
 		"28 days":          once(semel.Check(find, 1000*time.Hour)),
-		"never in doubt": func(ctx context.Context) (int64, error) {
+		"never has an unknown outcome": func(ctx context.Context) (int64, error) {
 			return semel.Retry(ctx, "price", charges.act, semel.Check(find, time.Minute))
 		},
 		"outside a step": func(context.Context) (int64, error) { return 0, semel.Later(time.Minute, nil) },

@@ -17,6 +17,8 @@ import (
 	"github.com/semel-db/semel/clients/go/internal/transport"
 )
 
+const findHeld = "find it with `semel list --needs-person`"
+
 // A Code classifies an [Error]. Besides the constants here it can be any error code of the HTTP API, such as
 // "forbidden" or "quota_exceeded".
 type Code string
@@ -261,7 +263,7 @@ var fixedErrors = []error{
 // kindsOf names an error and its causes, as in "*url.Error: *net.OpError: *os.SyscallError: connection refused". It leaves
 // out the types of [errors.New], [errors.Join] and [fmt.Errorf], which say nothing.
 func kindsOf(err error) string {
-	const causesMax = 16 // A chain may be circular.
+	const causesMax = 16 // A joined error may have thousands.
 	var kinds []string
 	for pending, seen := []error{err}, 0; len(pending) > 0 && seen < causesMax; seen++ {
 		err, pending = pending[0], pending[1:]

@@ -75,7 +75,7 @@ func Import[T any](
 	readErr := im.dispatch(ctx, rows)
 	err := cmp.Or(context.Cause(im.running), readErr)
 	if err == nil && im.firstRowErr != nil {
-		const format = "%d rows failed and %d are indeterminate; the first: %w"
+		const format = "%d rows failed and %d have an unknown outcome; the first: %w"
 		err = fmt.Errorf(format, im.stats.Failed, im.stats.Indeterminate, im.firstRowErr)
 	}
 	return im.stats, err

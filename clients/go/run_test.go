@@ -185,7 +185,7 @@ func TestHTTPAnswerSaysThatAKeyIsHeld(t *testing.T) {
 	for range 2 {
 		status, headers, body := semel.HTTPAnswer(errOf(semel.Run(t.Context(), client, params, fail)))
 		test.Equal(t, []any{status, headers["semel-error"], headers["x-should-retry"]}, []any{409, "outcome_indeterminate", "false"})
-		test.Mentions(t, errors.New(string(body)), "not sent again until its outcome is resolved")
+		test.Mentions(t, errors.New(string(body)), "held until its unknown outcome")
 	}
 	retrying := test.Must(client.WithRecovery(semel.Recovery{OnFailure: semel.OnFailureRetry}))
 	params.Key += "-retried"

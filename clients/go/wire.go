@@ -260,13 +260,14 @@ func (a *claimAnswer) result(request claimRequest) (Result[Outcome], error) {
 			err.Message = contract.HeldStepText(a.Step.Operation)
 			break
 		}
-		err.Message = fmt.Sprintf("an earlier attempt may have taken effect (%q); resolve the key first", a.Reason)
+		err.Message = fmt.Sprintf("an earlier attempt has an unknown outcome (%q), so the key is held", a.Reason)
 		if err.record.Operation != request.Record.Operation {
 			err.Message += fmt.Sprintf(", under the operation %q", err.record.Operation)
 		}
 		if a.Held != "" {
 			err.Message += "; " + cmp.Or(contract.HeldText(a.Held), a.Held)
 		}
+		err.Message += "; " + findHeld
 	case CodeExpired:
 		err.Message = "the key has expired, so it is neither replayed nor run again"
 		if a.Reason == reasonCancelled {

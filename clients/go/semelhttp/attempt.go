@@ -179,7 +179,7 @@ func (a *attempt) finish(err error) {
 		if a.claim.OnFailure.MayRunAgain() {
 			logger.Warn("semel: a request failed, and its retry may run again")
 		} else {
-			logger.Error("semel: a key is blocked until semel reconcile or semel resolve settles it")
+			logger.Error("semel: a key is held, because its request has an unknown outcome; find it with `semel list --needs-person`")
 		}
 	}
 	switch {

@@ -34,7 +34,7 @@ it('holds a call for a person, whatever the reason is', async () => {
       state: 'held',
       held: 'step',
       retryable: false,
-      message: /`paid` needs a person: \S/,
+      message: /`paid` is held: \S/,
     });
   }
 });

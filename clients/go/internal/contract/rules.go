@@ -321,7 +321,7 @@ const HeldAttemptsMax = "it has failed as often as the policy's attempts_max all
 const HeldResendWindow = "its resend_for window has closed"
 const HeldOtherService = "it belongs to another service"
 const HeldOtherName = "the store was restored, and it may have run under another downstream key"
-const HeldStep = "the request waits for its step `{value}`, which may have taken effect; once that is resolved, a retry goes on"
+const HeldStep = "the request is held by its step `{value}`, which may have taken effect; once that is settled, a retry goes on"
 
 // Stripe's SDKs raise their IdempotencyError only for this status.
 
@@ -457,7 +457,7 @@ var ProblemInProgress = ProblemText{
 }
 var ProblemIndeterminate = ProblemText{
 	"outcome_indeterminate", 409, "unknown",
-	"the first request with this key may have taken effect; it is not sent again until its outcome is resolved, and another key could repeat its effect",
+	"the first request with this key may have taken effect; it is held until its unknown outcome is settled, and another key could repeat its effect",
 }
 var ProblemReceiptMissing = ProblemText{
 	"outcome_indeterminate", 409, "unknown",
@@ -562,7 +562,7 @@ var CallAnswers = []CallAnswer{
 	},
 	{
 		"held", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#call-held", "The request is held", 503,
-		"the request may have taken effect, and goes on only once a person has looked at it; another key could repeat its effect",
+		"the request is held: it may have taken effect, and goes on only once a person has looked at it; another key could repeat its effect",
 		"outcome_indeterminate", false, "unknown", "held", 14, "warning",
 	},
 	{
@@ -617,7 +617,7 @@ var CallAnswers = []CallAnswer{
 	{
 		"indeterminate", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#outcome-indeterminate",
 		"The outcome is not known", 409,
-		"the first request with this key may have taken effect; it is not sent again until its outcome is resolved, and another key could repeat its effect",
+		"the first request with this key may have taken effect; it is held until its unknown outcome is settled, and another key could repeat its effect",
 		"outcome_indeterminate", false, "unknown", "", 14, "",
 	},
 	{

@@ -52,6 +52,7 @@ _USED_AT = "_semel_used_at"
 WAIT_S_MAX = 28 * 86_400
 WAIT_DATA_BYTES_MAX = 16 << 10
 _ATTRIBUTES = "semel_attributes"
+_FIND_HELD = "find it with `semel list --needs-person`"
 _HELD = {
     "method_changed": rules.HELD_METHOD_CHANGED,
     "attempts_max": rules.HELD_ATTEMPTS_MAX,
@@ -374,7 +375,7 @@ class Pending(SemelError):
         self.counts: dict[str, Any] = {}
         self.retry_after_ms = retry_after_ms or rules.DEFAULT_RETRY_AFTER_MS
         usual = "a worker goes on if the store has the call, and only a retry with the same key makes sure"
-        advice = f"it is held ({held}), see `semel get`" if held else "a worker goes on" if accepted else usual
+        advice = f"it is held ({held}); {_FIND_HELD}" if held else "a worker goes on" if accepted else usual
         super().__init__(f"the call has not finished ({reason}); {advice}")
 
 
@@ -448,7 +449,7 @@ class Indeterminate(NotOwned):
         #: Why `on_failure` did not let it run: `method_changed`, `attempts_max`, `resend_window`, `other_service`,
         #: `other_name` or `step`.
         self.held: Optional[str] = answer.get("held")
-        advice = "the key is blocked until `semel reconcile` or `semel resolve` settles it"
+        advice = f"the key is held until that is settled; {_FIND_HELD}"
         #: If `held` is `step`: the record of the step that must be resolved.
         self.step: Optional[Mapping[str, Any]] = answer.get("step")
         if self.step:
@@ -456,12 +457,12 @@ class Indeterminate(NotOwned):
         elif self.held == "diverged":
             advice = "the request is held as diverged; restore its steps, and put new ones behind `steps.added`"
         elif self.held in ("stopped", "overdue"):
-            advice = f"the request is held as {self.held}; `semel continue` lets it go on"
+            advice = f"the request is held as {self.held} until a person continues it; {_FIND_HELD}"
         elif self.held:
-            advice = f"{_HELD.get(self.held, 'it is held')} ({self.held}), so {advice}"
+            advice = f"{_HELD.get(self.held, 'it may not run again')} ({self.held}), so {advice}"
         if answer.get("next") == "retry":
             advice = "retry with the same key"
-        super().__init__(f"the outcome of an attempt with this key is unknown ({self.reason}); {advice}", answer)
+        super().__init__(f"an attempt with this key has an unknown outcome ({self.reason}); {advice}", answer)
 
 
 class Expired(NotOwned):

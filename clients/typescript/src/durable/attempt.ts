@@ -286,7 +286,7 @@ export class Attempt extends Driver {
 
   async #runCheck(lane: Lane): Promise<void> {
     const { settles_in_ms, may_send } = lane.grant.check ?? {};
-    const missing = 'The step is in doubt, and this code has no check for it. Restore that.';
+    const missing = 'The step has an unknown outcome, and this code has no check for it. Restore that.';
     lane.failure = lane.check ? undefined : { error: new ConfigurationError(missing) };
     lane.isRunning = true;
     const finding = lane.check ? await runWith('call', { attempt: this, lane }, lane.check) : 'undecided';
@@ -339,7 +339,7 @@ export class Attempt extends Driver {
     const { error, step } = this.#firstFailure();
     if (error instanceof LaterError || (error instanceof PendingError && error.waitsUntil))
       return `the step \`${step}\` waits for its outcome`;
-    if (error instanceof NeedsPersonError) return `the step \`${step}\` needs a person: ${error.message}`;
+    if (error instanceof NeedsPersonError) return `the step \`${step}\` is held: ${error.message}`;
     if (error instanceof IndeterminateError) return error.reason;
     if (error instanceof ApiError) return error.message.replace(`${error.code}: `, '');
     if (!step && isRefusalGroup(error))
@@ -360,7 +360,7 @@ export class Attempt extends Driver {
     if (!writes.state.waiting) {
       // An adapter answers the error, so the framework will not log its cause.
       const detail = JSON.stringify([explain(error), ...changes].join('; '));
-      transport.logger.warn(`semel: a call of ${call.record.operation} is pending (${reason}): ${detail}`);
+      transport.logger.warn(`semel: a call of ${call.record.operation} has not finished (${reason}): ${detail}`);
     }
     const state = { held: error instanceof IndeterminateError ? error.held : undefined, ...writes.state };
     return pendingError([reason, ...changes].join('; '), state, ending === 'pending', { cause: error });
@@ -377,7 +377,7 @@ function misuse(why: string, step: string | undefined, enclosing?: string): Erro
     asked: `${added} is asked twice, or after its step. Ask once, and keep the answer in a variable.`,
     unexpected: `"${step}" comes before the step for which steps.added was true. Begin that one next.`,
     skipped: `${added} was true, but the function has ended without that step. Ask only if it comes next.`,
-    restored: `${added} has no answer, because a restore may have lost steps of this call. Check which it has run, and then run \`semel continue\`.`,
+    restored: `${added} has no answer, because a restore may have lost steps of this call. Check which it has run, and then continue the call.`,
   };
   return new ConfigurationError(messages[why] as string);
 }

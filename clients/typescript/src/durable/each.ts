@@ -297,7 +297,7 @@ export class Pass<Item> {
     const { done = 0, declined = 0, open, accepted } = await this.#counts();
     if (conflict !== undefined && !this.#hasStopped && !accepted) {
       throw new NeedsPersonError(
-        `different items have the id ${JSON.stringify(conflict)}, and only the first has run; give the others ids of their own, or leave them out, and then run \`semel continue\``,
+        `different items have the id ${JSON.stringify(conflict)}, and only the first has run; give the others ids of their own, or leave them out, and then continue the call`,
       );
     }
     if (this.#failure?.error instanceof NoEffectError && this.#hasStopped && this.#lookAt !== undefined) {

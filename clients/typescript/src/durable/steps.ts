@@ -290,7 +290,7 @@ function requestOf(
   }
   const check = (options.check ?? options.settlesAfterSeconds) === undefined ? undefined : options;
   if (check && onFailure !== 'hold' && onFailure !== 'resend') {
-    throw new ConfigurationError(`The step "${name}" is never in doubt, so it takes no check.`);
+    throw new ConfigurationError(`The step "${name}" never has an unknown outcome, so it takes no check.`);
   }
   return { name, id: options.id, onFailure, optional: Boolean(options.optional), withinSeconds, check };
 }

@@ -15,7 +15,7 @@ import { RequestCommits } from './request-commits.js';
 
 export const CUT_OFF = 'the response was cut off';
 const NOT_COMMITTED = 'the handler answered with success, but its transaction was not seen to commit';
-const LIST_HINT = 'See: semel list --state indeterminate';
+const LIST_HINT = 'It is held; find it with `semel list --needs-person`.';
 
 /** The Fetch API also refuses a body with 205. */
 export function allowsBody(status: number): boolean {
@@ -243,7 +243,7 @@ export class Recorder {
       const retry = 'A retry may run it again.';
       const advice = (claim.onFailure ?? 'hold') === 'hold' ? LIST_HINT : retry;
       this.logger.warn(
-        `semel: ${claim.record.operation} (fence ${claim.fence}) is indeterminate: ${JSON.stringify(failure)}. ${advice}`,
+        `semel: ${claim.record.operation} (fence ${claim.fence}) has an unknown outcome: ${JSON.stringify(failure)}. ${advice}`,
       );
     }
     return undefined;

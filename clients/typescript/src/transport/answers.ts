@@ -14,7 +14,7 @@ const ACTIVITIES: Record<Activity, string> = {
   queued: 'it is queued, and no attempt is running',
   running: 'another attempt is running',
   waiting: 'it waits for an outcome',
-  held: 'it needs a person',
+  held: 'it waits for a person',
 };
 
 /** Why a claim got neither the key nor an outcome. */

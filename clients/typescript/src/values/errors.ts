@@ -3,6 +3,8 @@ import type { Outcome } from './outcome.js';
 import * as rules from './rules.js';
 import type { Activity, RecordId, Refusal } from './wire.js';
 
+const FIND_HELD = 'find it with `semel list --needs-person`';
+
 /** The longest delay of a call, and the most JSON that it shows meanwhile. */
 export const WAIT_MS_MAX = 28 * 86_400_000;
 const WAIT_DATA_BYTES_MAX = 16 << 10;
@@ -153,9 +155,9 @@ export class IndeterminateError extends SemelError {
       ...details
     }: Details & { mayRunAgain?: boolean; held?: string; record?: RecordId; step?: RecordId } = {},
   ) {
-    const advice = mayRunAgain ? 'Retry with the same key.' : 'Retry once it is reconciled.';
+    const advice = mayRunAgain ? 'Retry with the same key.' : `The key is held until that is settled; ${FIND_HELD}.`;
     const why = step ? `; ${heldByStep(step.operation)}` : explainHeld(held);
-    const message = `An attempt with this key may have taken effect (${JSON.stringify(reason)})${why}.`;
+    const message = `An attempt with this key has an unknown outcome (${JSON.stringify(reason)})${why}.`;
     const place = record ? ` Its record has the operation ${JSON.stringify(record.operation)}.` : '';
     super('indeterminate', `${message}${place} ${advice}`, { ...details, retryable: true });
     this.mayRunAgain = mayRunAgain;
@@ -320,7 +322,7 @@ export class PendingError extends SemelError {
     const usual = accepted
       ? 'A worker goes on.'
       : 'A worker goes on if the store has the call. Only a retry with the same key makes sure.';
-    const cure = held === 'diverged' ? 'restore its steps, and put new ones behind `steps.added`' : 'see `semel get`';
+    const cure = held === 'diverged' ? 'restore its steps, and put new ones behind `steps.added`' : FIND_HELD;
     const advice = held ? `It is held (${held}); ${cure}.` : usual;
     const details = { ...options, retryable: !held, retryAfterMs: retryAfterMs || rules.DEFAULT_RETRY_AFTER_MS };
     super('pending', `The call has not finished (${reason}). ${advice}`, details);

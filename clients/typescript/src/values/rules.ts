@@ -279,7 +279,7 @@ export const HELD_ATTEMPTS_MAX: string = "it has failed as often as the policy's
 export const HELD_RESEND_WINDOW: string = "its resend_for window has closed";
 export const HELD_OTHER_SERVICE: string = "it belongs to another service";
 export const HELD_OTHER_NAME: string = "the store was restored, and it may have run under another downstream key";
-export const HELD_STEP: string = "the request waits for its step `{value}`, which may have taken effect; once that is resolved, a retry goes on";
+export const HELD_STEP: string = "the request is held by its step `{value}`, which may have taken effect; once that is settled, a retry goes on";
 
 // Stripe's SDKs raise their IdempotencyError only for this status.
 export const STRIPE_KEY_REUSED_STATUS: number = 400;
@@ -420,7 +420,7 @@ export const PROBLEM_IN_PROGRESS: ProblemText = {
 };
 export const PROBLEM_INDETERMINATE: ProblemText = {
   code: "outcome_indeterminate", status: 409, effect: "unknown",
-  detail: "the first request with this key may have taken effect; it is not sent again until its outcome is resolved, and another key could repeat its effect",
+  detail: "the first request with this key may have taken effect; it is held until its unknown outcome is settled, and another key could repeat its effect",
 };
 export const PROBLEM_RECEIPT_MISSING: ProblemText = {
   code: "outcome_indeterminate", status: 409, effect: "unknown",
@@ -542,7 +542,7 @@ export const CALL_ANSWERS: ReadonlyArray<CallAnswer> = [
   {
     name: "held", typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#call-held",
     title: "The request is held", status: 503,
-    detail: "the request may have taken effect, and goes on only once a person has looked at it; another key could repeat its effect",
+    detail: "the request is held: it may have taken effect, and goes on only once a person has looked at it; another key could repeat its effect",
     code: "outcome_indeterminate", retryable: false, effect: "unknown", state: "held", grpc: 14,
     log: "warning",
   },
@@ -602,7 +602,7 @@ export const CALL_ANSWERS: ReadonlyArray<CallAnswer> = [
     name: "indeterminate",
     typeUri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#outcome-indeterminate",
     title: "The outcome is not known", status: 409,
-    detail: "the first request with this key may have taken effect; it is not sent again until its outcome is resolved, and another key could repeat its effect",
+    detail: "the first request with this key may have taken effect; it is held until its unknown outcome is settled, and another key could repeat its effect",
     code: "outcome_indeterminate", retryable: false, effect: "unknown", state: "", grpc: 14, log: "",
   },
   {

@@ -61,7 +61,7 @@ pub(crate) const CALL_ANSWERS: &[CallAnswer] = &[
     CallAnswer {
         name: "held", type_uri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#call-held",
         title: "The request is held", status: 503,
-        detail: "the request may have taken effect, and goes on only once a person has looked at it; another key could repeat its effect",
+        detail: "the request is held: it may have taken effect, and goes on only once a person has looked at it; another key could repeat its effect",
         code: "outcome_indeterminate", retryable: false, effect: "unknown", state: "held", grpc: 14,
         log: "warning",
     },
@@ -123,7 +123,7 @@ pub(crate) const CALL_ANSWERS: &[CallAnswer] = &[
         name: "indeterminate",
         type_uri: "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#outcome-indeterminate",
         title: "The outcome is not known", status: 409,
-        detail: "the first request with this key may have taken effect; it is not sent again until its outcome is resolved, and another key could repeat its effect",
+        detail: "the first request with this key may have taken effect; it is held until its unknown outcome is settled, and another key could repeat its effect",
         code: "outcome_indeterminate", retryable: false, effect: "unknown", state: "", grpc: 14, log: "",
     },
     CallAnswer {

@@ -274,7 +274,7 @@ fn explain(why: Rejection) -> &'static str {
         Rejection::Unexpected => "it comes before the step for which steps.added was true; begin that one next",
         Rejection::Restored => {
             "steps.added has no answer, because a restore may have lost steps of this call; check which it has run, \
-             and then run `semel continue`"
+             and then continue the call"
         }
         Rejection::Store | Rejection::Lease => unreachable!("only an attempt without steps is rejected so"),
     }

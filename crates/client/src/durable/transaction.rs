@@ -36,7 +36,7 @@ impl Attempt {
         if let Turn::Unknown(record, tried) = turn {
             let client = Client { link: Arc::clone(&self.link) };
             if let Err(error) = Box::pin(receipts.settle_held(&client, None, record, db)).await {
-                tracing::warn!(error = %with_causes(&error), "could not settle an indeterminate record from its receipt");
+                tracing::warn!(error = %with_causes(&error), "could not settle an unknown outcome from its receipt");
             }
             drop(tried);
             turn = step.next().await;

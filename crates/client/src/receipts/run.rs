@@ -29,7 +29,7 @@ impl Receipts {
             if let Err(error) =
                 self.settle_held(&operation.client(), operation.request().service.as_deref(), id, db).await
             {
-                tracing::warn!(%error, "could not settle an indeterminate record from its receipt");
+                tracing::warn!(%error, "could not settle an unknown outcome from its receipt");
             }
             found = operation.claim_with_receipt().await?.1;
         }

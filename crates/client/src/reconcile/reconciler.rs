@@ -236,9 +236,9 @@ impl Reconciler {
             let started = Instant::now();
             match self.pass(&ask).await {
                 Ok(pass) if pass == Pass::default() => {}
-                Ok(pass) => tracing::info!(?pass, "finished a pass over the indeterminate records"),
+                Ok(pass) => tracing::info!(?pass, "finished a pass over the requests with an unknown outcome"),
                 Err(error) if !error.retryable() => return Err(error),
-                Err(error) => tracing::warn!(%error, "the indeterminate records could not be listed"),
+                Err(error) => tracing::warn!(%error, "the requests with an unknown outcome could not be listed"),
             }
             // Not at once even if told: a change of many records comes as many messages.
             sleep_until(started + Duration::from_millis(limits::LEASE_MS_MIN.into())).await;
@@ -344,7 +344,7 @@ impl Reconciler {
             }
             Err(error @ (Error::Closed | Error::ClusterChanged { .. })) => return Err(error),
             Err(error) => {
-                tracing::warn!(%error, "an indeterminate record could not be settled");
+                tracing::warn!(%error, "an unknown outcome could not be settled");
                 pass.failed += 1;
                 self.postpone(id, self.every);
             }

@@ -43,10 +43,10 @@ impl Disposition {
             Ok(Done::Conflict(_)) => dead_letter("the key was already used for a different message"),
             Ok(Done::InProgress(other)) => retry(other.retry_after, "another consumer is processing it".to_owned()),
             Ok(Done::Indeterminate(open)) if let Some(step) = open.step() => {
-                retry(open.retry_after, format!("its step `{step}` is held until it is resolved"))
+                retry(open.retry_after, format!("its step `{step}` is held until it is settled"))
             }
             Ok(Done::Indeterminate(open)) => {
-                retry(open.retry_after, format!("the outcome is unknown: {}", open.reason))
+                retry(open.retry_after, format!("it has an unknown outcome: {}", open.reason))
             }
             Err(error)
                 if matches!(error.code(), Some(Code::InvalidArgument | Code::RequestTooLarge))

@@ -290,7 +290,7 @@ pub(crate) const HELD_OTHER_SERVICE: &str = "it belongs to another service";
 #[rustfmt::skip]
 pub(crate) const HELD_OTHER_NAME: &str = "the store was restored, and it may have run under another downstream key";
 #[rustfmt::skip]
-pub(crate) const HELD_STEP: &str = "the request waits for its step `{value}`, which may have taken effect; once that is resolved, a retry goes on";
+pub(crate) const HELD_STEP: &str = "the request is held by its step `{value}`, which may have taken effect; once that is settled, a retry goes on";
 
 // Stripe's SDKs raise their IdempotencyError only for this status.
 pub(crate) const STRIPE_KEY_REUSED_STATUS: u16 = 400;
@@ -451,7 +451,7 @@ pub(crate) const PROBLEM_IN_PROGRESS: ProblemText = ProblemText {
 #[rustfmt::skip]
 pub(crate) const PROBLEM_INDETERMINATE: ProblemText = ProblemText {
     code: "outcome_indeterminate", status: 409, effect: "unknown",
-    detail: "the first request with this key may have taken effect; it is not sent again until its outcome is resolved, and another key could repeat its effect",
+    detail: "the first request with this key may have taken effect; it is held until its unknown outcome is settled, and another key could repeat its effect",
 };
 #[rustfmt::skip]
 pub(crate) const PROBLEM_RECEIPT_MISSING: ProblemText = ProblemText {

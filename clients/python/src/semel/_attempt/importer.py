@@ -51,7 +51,7 @@ _DETAILS = {
     "cancelled": "the row's key was cancelled, so it was not imported",
     "conflict": "a different row was already imported with this key",
     "in_progress": "the row is still held by an import; run again later",
-    "indeterminate": "an earlier import stopped during this row; settle it with `semel reconcile` or `semel resolve`",
+    "indeterminate": "an earlier import stopped during this row, so it is held; see `semel list --needs-person`",
 }
 
 

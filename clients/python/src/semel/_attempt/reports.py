@@ -184,7 +184,7 @@ class ReportQueue:
                 time.sleep(PAUSE_S_MIN)
         for report in list(self._sizes):
             if self._remove(report, "dropped"):
-                log.error("shutting down with an unrecorded report; settle it with `semel resolve`: %s", report)
+                log.error("shutting down with an unrecorded report, so its key may be held: %s", report)
         for owner in self._others_running():
             self.running.pop(owner, None)
             for fields in owner._log_fields():

@@ -69,7 +69,7 @@ _REJECTED = {
     "asked": "steps.added({!r}) is asked twice, or after its step; ask once, and keep the answer in a variable",
     "unexpected": "{!r} comes before the step for which steps.added was true; begin that one next",
     "restored": "steps.added({!r}) has no answer, because a restore may have lost steps of this call; "
-    "check which it has run, and then run `semel continue`",
+    "check which it has run, and then continue the call",
 }
 _SKIPPED = "steps.added({!r}) was true, but the function has ended without that step; ask only if it comes next"
 #: The errors that every further attempt would have too. The last three are about a step's key or an inner call's.
@@ -344,7 +344,9 @@ class Attempt(Driver):
         finally:
             current.set(outer)
         if not lane.check:
-            lane.error = ConfigurationError("the step is in doubt, and this code has no check for it; restore that")
+            lane.error = ConfigurationError(
+                "the step has an unknown outcome, and this code has no check for it; restore that"
+            )
         terms, lane.later = lane.grant.pop("check"), lane.error if isinstance(lane.error, Later) else None
         is_settled = not int(terms.get("settles_in_ms", 0))
         self._tell(Protocol.checked, lane.id, finding, is_settled, terms.get("may_send") is True)
@@ -435,7 +437,7 @@ class Attempt(Driver):
         if isinstance(error, Later) or (isinstance(error, Pending) and error.waits_until):
             return f"the step `{name}` waits for its outcome"
         if isinstance(error, NeedsPerson):
-            return f"the step `{name}` needs a person: {error}"
+            return f"the step `{name}` is held: {error}"
         if isinstance(error, (Indeterminate, Refused)):
             return error.reason if isinstance(error, Indeterminate) else error.detail
         if not name and _is_refusal_group(error):
@@ -462,7 +464,7 @@ class Attempt(Driver):
         reason = "its result is not recorded yet" if is_unrecorded else self._reason()
         if not self.is_worker:  # A worker logs its own failures.
             trace = None if answer.get("waiting") else error
-            log.info("a call of %r is pending: %s", call.record["operation"], reason, exc_info=trace)
+            log.info("a call of %r has not finished: %s", call.record["operation"], reason, exc_info=trace)
         raise pending(reason, answer, ending == "pending") from error
 
     def _log_fields(self) -> list[str]:

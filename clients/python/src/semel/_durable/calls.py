@@ -29,7 +29,7 @@ _STATES: dict[str | None, str] = {
     "queued": "it is queued, and no attempt is running",
     "running": "another attempt is running",
     "waiting": "it waits for an outcome",
-    "held": "it needs a person",
+    "held": "it waits for a person",
 }
 
 

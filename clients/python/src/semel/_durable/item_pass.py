@@ -286,7 +286,7 @@ class Pass:
         if source.conflict is not None and not (self._has_stopped or counts.get("accepted")):
             raise NeedsPerson(
                 f"different items have the id {source.conflict!r}, and only the first has run; give the others ids "
-                "of their own, or leave them out, and then run `semel continue`"
+                "of their own, or leave them out, and then continue the call"
             )
         if isinstance(self._error, NoEffect) and self._has_stopped and self._look_at:
             # An earlier attempt would only be refused, and its wait would hide this failure.

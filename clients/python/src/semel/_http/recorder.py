@@ -191,11 +191,13 @@ class Recorder:
             await self.claim._give_up("no_effect", f"no receipt, and fenced off: {reason}")
         elif not (self.claim._reported or self.claim._is_nested):
             log.warning(
-                "%s is indeterminate (%r, downstream key %s); %s",
+                "%s has an unknown outcome (%r, downstream key %s); %s",
                 self.claim.record["operation"],
                 reason,
                 self.claim.downstream_key,
-                "a retry may run it again" if self.claim._may_run_again else "see `semel list --state indeterminate`",
+                "a retry may run it again"
+                if self.claim._may_run_again
+                else "it is held, see `semel list --needs-person`",
             )
             await self.claim._give_up("unknown", reason, ended=ended)
         elif self.claim._is_nested:

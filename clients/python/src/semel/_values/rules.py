@@ -284,7 +284,7 @@ HELD_ATTEMPTS_MAX: Final[str] = "it has failed as often as the policy's attempts
 HELD_RESEND_WINDOW: Final[str] = "its resend_for window has closed"
 HELD_OTHER_SERVICE: Final[str] = "it belongs to another service"
 HELD_OTHER_NAME: Final[str] = "the store was restored, and it may have run under another downstream key"
-HELD_STEP: Final[str] = "the request waits for its step `{value}`, which may have taken effect; once that is resolved, a retry goes on"
+HELD_STEP: Final[str] = "the request is held by its step `{value}`, which may have taken effect; once that is settled, a retry goes on"
 
 # Stripe's SDKs raise their IdempotencyError only for this status.
 STRIPE_KEY_REUSED_STATUS: Final[int] = 400
@@ -413,7 +413,7 @@ PROBLEM_IN_PROGRESS: Final[ProblemText] = ProblemText(
 )
 PROBLEM_INDETERMINATE: Final[ProblemText] = ProblemText(
     "outcome_indeterminate", 409, "unknown",
-    "the first request with this key may have taken effect; it is not sent again until its outcome is resolved, and another key could repeat its effect",
+    "the first request with this key may have taken effect; it is held until its unknown outcome is settled, and another key could repeat its effect",
 )
 PROBLEM_RECEIPT_MISSING: Final[ProblemText] = ProblemText(
     "outcome_indeterminate", 409, "unknown",
@@ -517,7 +517,7 @@ CALL_ANSWERS: Final[Sequence[CallAnswer]] = [
     ),
     CallAnswer(
         "held", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#call-held", "The request is held", 503,
-        "the request may have taken effect, and goes on only once a person has looked at it; another key could repeat its effect",
+        "the request is held: it may have taken effect, and goes on only once a person has looked at it; another key could repeat its effect",
         "outcome_indeterminate", False, "unknown", "held", 14, "warning",
     ),
     CallAnswer(
@@ -572,7 +572,7 @@ CALL_ANSWERS: Final[Sequence[CallAnswer]] = [
     CallAnswer(
         "indeterminate", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#outcome-indeterminate",
         "The outcome is not known", 409,
-        "the first request with this key may have taken effect; it is not sent again until its outcome is resolved, and another key could repeat its effect",
+        "the first request with this key may have taken effect; it is held until its unknown outcome is settled, and another key could repeat its effect",
         "outcome_indeterminate", False, "unknown", "", 14, "",
     ),
     CallAnswer(

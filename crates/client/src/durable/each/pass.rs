@@ -369,7 +369,7 @@ where
         if let Some(id) = self.source.conflict.filter(|_| !has_stopped && !items.accepted()) {
             let reason = format!(
                 "different items have the id {id:?}, and only the first has run; give the others ids of their own, or \
-                 leave them out, and then run `semel continue`"
+                 leave them out, and then continue the call"
             );
             return Err(NeedsPerson::new(reason).into());
         }

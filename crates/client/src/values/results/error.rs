@@ -267,9 +267,9 @@ fn explain(done: &Done) -> String {
             _ if let Some(held @ ("stopped" | "overdue")) = open.held() => {
                 format!("its request is held as {held} ({})", open.reason)
             }
-            Some(step) => format!("it waits for its step `{step}`, which may have taken effect; resolve that step"),
+            Some(step) => format!("it is held by its step `{step}`, which may have taken effect; settle that step"),
             None if open.may_retry() => format!("{}; retry with the same key", open.reason),
-            None => format!("it may have taken effect, and is held until it is resolved ({})", open.reason),
+            None => format!("it may have taken effect, and is held until its unknown outcome is settled ({})", open.reason),
         },
         Done::InProgress(_) => "another attempt is in progress; retry shortly".to_owned(),
         Done::Conflict(_) => {

@@ -80,7 +80,7 @@ impl NoEffect {
 /// Holds the call at once, until a person resolves the step or continues the call. Return it from a step or a check that
 /// can't decide, as after a payment of the wrong amount.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("it needs a person: {reason}")]
+#[error("it is held: {reason}")]
 pub struct NeedsPerson {
     pub(crate) reason: String,
 }

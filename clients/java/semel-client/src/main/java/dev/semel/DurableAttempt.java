@@ -200,7 +200,7 @@ final class DurableAttempt extends Attempt<CallProtocol> {
             case "unexpected" -> "'" + name + "' comes before the step for which steps.added was true. "
                     + "Begin that one next.";
             case "restored" -> asked + "has no answer, because a restore may have lost steps of this call. "
-                    + "Check which it has run, and then run `semel continue`.";
+                    + "Check which it has run, and then continue the call.";
             default -> "The request has two steps '" + name
                     + "'. In a loop, use steps.forItem(id) with each item's own id.";
         };
@@ -435,7 +435,7 @@ final class DurableAttempt extends Attempt<CallProtocol> {
         Throwable error = first.error();
         return first.isWait() ? where + " waits for its outcome"
                 : Throwables.unwrap(error) instanceof NeedsPersonException why
-                        ? where + " needs a person: " + why.getMessage()
+                        ? where + " is held: " + why.getMessage()
                 : INTERRUPTIONS.containsKey(first.cause()) ? error.getMessage()
                 : error instanceof IndeterminateException doubt && !doubt.reason().isBlank() ? doubt.reason()
                 : where + " failed: " + writes.describe(error);

@@ -291,7 +291,8 @@ final class DurableStep<T> {
     /** Leaves in the lane the outcome for a finding that counts, and the error for one that does not. */
     private Finding ask(JsonNode terms) {
         if (check == null) {
-            throw new ConfigurationException("The step '" + name + "' is in doubt, but has no check. Restore it.");
+            throw new ConfigurationException(
+                    "The step '" + name + "' has an unknown outcome, but no check. Restore it.");
         }
         // Each pause is as long as the time since the attempt, so an effect that shows soon is found soon.
         long left = terms.path("settles_in_ms").asLong();

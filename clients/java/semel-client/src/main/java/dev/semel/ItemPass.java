@@ -439,7 +439,7 @@ final class ItemPass<I> {
         JsonNode counts = readCounts(null);
         if (source.conflict != null && !hasStopped && !counts.path("accepted").asBoolean()) {
             throw new NeedsPersonException("different items have the id '" + source.conflict + "', and only the first "
-                    + "has run; give the others ids of their own, or leave them out, and then run `semel continue`");
+                    + "has run; give the others ids of their own, or leave them out, and then continue the call");
         }
         if (error instanceof NoEffectException && hasStopped && lookAt != NEVER) {
             // An earlier attempt would only be refused, and its wait would hide this failure.

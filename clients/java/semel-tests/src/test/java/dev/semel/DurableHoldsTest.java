@@ -37,7 +37,7 @@ class DurableHoldsTest extends DurableFixture {
         for (String reason : List.of("wrong amount", " ", "ü".repeat(2000))) {
             var pending = assertThrows(PendingException.class, () -> checkout.call(reason, reason.length(), "ann"));
             assertThat(pending.held()).contains("step");
-            assertThat(pending.reason()).startsWith("the step `paid` needs a person: " + reason.strip());
+            assertThat(pending.reason()).startsWith("the step `paid` is held: " + reason.strip());
         }
     }
 

@@ -26,9 +26,10 @@ public final class IndeterminateException extends SemelException {
     }
 
     private IndeterminateException(String reason, Duration retryAfter, boolean held, String heldBecause) {
-        this("The outcome of an earlier attempt with this key is unknown. "
+        this("An earlier attempt with this key has an unknown outcome. "
                 + (heldBecause.isEmpty() ? "" : "onFailure does not let it run again (" + heldBecause + "). ")
-                + (held ? "Settle it with `semel reconcile` or `semel resolve`." : "Retry with the same key."),
+                + (held ? "The key is held until that is settled; find it with `semel list --needs-person`."
+                        : "Retry with the same key."),
                 reason, retryAfter, held, null);
     }
 
@@ -41,8 +42,8 @@ public final class IndeterminateException extends SemelException {
 
     /** For a key whose record has steps, and waits for this held one. */
     public static IndeterminateException heldAt(RecordId step, String reason, Duration retryAfter) {
-        return new IndeterminateException("The request waits for its step `" + step.operation() + "`, which may have "
-                + "taken effect. Once that is resolved, a retry goes on.", reason, retryAfter, true, step);
+        return new IndeterminateException("The request is held by its step `" + step.operation() + "`, which may have "
+                + "taken effect. Once that is settled, a retry goes on.", reason, retryAfter, true, step);
     }
 
     /** The step that must be resolved before the request can go on. */

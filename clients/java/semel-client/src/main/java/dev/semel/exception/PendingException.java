@@ -55,7 +55,8 @@ public final class PendingException extends SemelException {
         super("pending", "The call has not finished (" + reason + "). "
                 + ("diverged".equals(held) ? "It is held (diverged); restore its steps, and put new ones behind "
                 + "steps.added."
-                : held != null ? "It is held (" + held + "); see `semel get`." : isAccepted ? "A worker goes on."
+                : held != null ? "It is held (" + held + "); find it with `semel list --needs-person`."
+                : isAccepted ? "A worker goes on."
                 : "A worker goes on if the store has the call, and only a retry with the same key makes sure."),
                 Effect.UNKNOWN, retryAfter, cause);
         this.reason = reason;

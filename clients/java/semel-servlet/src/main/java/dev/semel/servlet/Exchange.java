@@ -409,9 +409,9 @@ final class Exchange implements AsyncListener {
 
     private void warnIndeterminate(String reason) {
         boolean held = claim.onFailure().orElse(OnFailure.HOLD) == OnFailure.HOLD;
-        IdempotencyFilter.warn("A key of " + claim.id().operation() + " is indeterminate: " + reason
+        IdempotencyFilter.warn("A key of " + claim.id().operation() + " has an unknown outcome: " + reason
                 + (held
-                        ? ". Find it with `semel list --state indeterminate`."
+                        ? ". It is held; find it with `semel list --needs-person`."
                         : ". A retry may run it again."));
     }
 

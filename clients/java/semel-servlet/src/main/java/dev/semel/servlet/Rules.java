@@ -263,8 +263,8 @@ final class Rules {
     static final String HELD_OTHER_SERVICE = "it belongs to another service";
     static final String HELD_OTHER_NAME = "the store was restored, and it may have run under another downstream "
         + "key";
-    static final String HELD_STEP = "the request waits for its step `{value}`, which may have taken effect;"
-        + " once that is resolved, a retry goes on";
+    static final String HELD_STEP = "the request is held by its step `{value}`, which may have taken "
+        + "effect; once that is settled, a retry goes on";
 
     // Stripe's SDKs raise their IdempotencyError only for this status.
     static final int STRIPE_KEY_REUSED_STATUS = 400;
@@ -370,9 +370,9 @@ final class Rules {
             + " it later with the same key");
     static final ProblemText PROBLEM_INDETERMINATE = new ProblemText(
         "outcome_indeterminate", 409, "unknown",
-        "the first request with this key may have taken effect; it is not sent "
-            + "again until its outcome is resolved, and another key could repeat its "
-            + "effect");
+        "the first request with this key may have taken effect; it is held "
+            + "until its unknown outcome is settled, and another key could repeat its"
+            + " effect");
     static final ProblemText PROBLEM_RECEIPT_MISSING = new ProblemText(
         "outcome_indeterminate", 409, "unknown",
         "the first request with this key may have taken effect; it is not run "
@@ -461,8 +461,8 @@ final class Rules {
             "outcome_indeterminate", true, "unknown", "waiting", 14, ""),
         new CallAnswer(
             "held", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#call-held", "The request is held", 503,
-            "the request may have taken effect, and goes on only once a person has "
-                + "looked at it; another key could repeat its effect",
+            "the request is held: it may have taken effect, and goes on only once a"
+                + " person has looked at it; another key could repeat its effect",
             "outcome_indeterminate", false, "unknown", "held", 14, "warning"),
         new CallAnswer(
             "unfinished", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#outcome-indeterminate",
@@ -511,9 +511,9 @@ final class Rules {
         new CallAnswer(
             "indeterminate", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#outcome-indeterminate",
             "The outcome is not known", 409,
-            "the first request with this key may have taken effect; it is not sent "
-                + "again until its outcome is resolved, and another key could repeat its "
-                + "effect",
+            "the first request with this key may have taken effect; it is held "
+                + "until its unknown outcome is settled, and another key could repeat its"
+                + " effect",
             "outcome_indeterminate", false, "unknown", "", 14, ""),
         new CallAnswer(
             "expired", "urn:uuid:2bd07aa3-3e88-42dc-bf54-5256f1fa7bf3#key-expired",

@@ -36,7 +36,8 @@ public final class Token {
     private static String validate(String text) {
         String token = text.replace("\uFEFF", "").strip();
         if (token.isEmpty()) {
-            throw new IllegalArgumentException("The token or token file is empty. Get one with `semel token create`.");
+            throw new IllegalArgumentException(
+                    "The token or token file is empty. `semel token create --help` says how to get one.");
         }
         if (token.length() > MAX_BYTES || !token.matches("[!-~]+")) {
             throw new IllegalArgumentException("A token must be one line of printable ASCII without spaces");
