@@ -90,7 +90,7 @@ def test_a_form_that_was_changed_after_back_is_not_taken_for_a_repeat(api: Api) 
     fields = person.choices(call.record)["correct", "ship"] | {"request_id": str(uuid.uuid4()), "result": '"first"'}
     for _ in range(2):
         person.send(fields)
-    with pytest.raises(AssertionError, match="The record changed after you loaded it"):
+    with pytest.raises(AssertionError, match="somebody has corrected its value"):
         person.send(fields | {"result": '"second"'})
     assert base64.b64decode(call.read("ship")["outcome"]["body"]) == b'"first"'
 

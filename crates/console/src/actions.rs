@@ -161,8 +161,10 @@ impl Forms<'_> {
             let principal =
                 if principal.is_empty() { String::new() } else { format!(" --principal={}", quoted(principal)) };
             let name = [id.operation.as_str(), id.key.as_str()].map(quoted).join(" ");
-            let command =
-                format!("semel continue --unknown-items=run --reason=TEXT --tenant={tenant}{principal} -- {name}");
+            let version = self.request.version;
+            let command = format!(
+                "semel continue --unknown-items=run --version={version} --reason=TEXT --tenant={tenant}{principal} -- {name}"
+            );
             return html! { (warning) p.hint.prose { "One person alone can't run them here. Use " code { (command) } "." } };
         }
         let consent = html! { (warning) label { input type="checkbox" name="may_repeat" value="1" required; " They may run twice" } };
@@ -183,6 +185,7 @@ impl Forms<'_> {
             @if let Some(waiting) = &question.waiting {
                 form.card method="post" action="/console/resolve" {
                     (self.target(record, Typed::default()))
+                    (hidden("proposal", &waiting.id))
                     p.prose { "About " (subject) ":" }
                     (proposal(waiting))
                     @if let Verdict::Completed(outcome) | Verdict::Corrected(outcome) = &waiting.request.verdict {

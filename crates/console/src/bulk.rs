@@ -101,8 +101,12 @@ impl<C: Calls, O: Observed> Console<C, O> {
             Ok(decision) => decision,
             Err(refusal) => return Ok(self.ask(session, form, &selection, Some(&refusal))),
         };
-        let calls: Vec<_> =
-            selection.iter().map(|(id, version)| self.apply(&session.caller, id, *version, decision.clone())).collect();
+        let decisions = form.nested(FIELD_PREFIX).map(|row| match &decision {
+            Decision::Confirm(_) => Decision::confirming(&row),
+            new => new.clone(),
+        });
+        let rows = selection.iter().zip(decisions);
+        let calls: Vec<_> = rows.map(|((id, version), it)| self.apply(&session.caller, id, *version, it)).collect();
         let results = join_all(calls).await;
         let mut page = Page::new(session, "", form);
         page.heading("Results");
@@ -118,8 +122,8 @@ fn review(session: &Session, form: &Form, selection: &[Selected], pending: Optio
         let (name, value) = field(row, id, *version);
         let waiting = pending.and_then(|pending| pending.of(id, *version));
         // Only verdicts shown on this page are confirmed, not ones proposed after it was loaded.
-        if waiting.as_ref().is_some_and(|waiting| waiting.by != session.caller.actor(None)) {
-            confirmable.push(hidden(&name, &value));
+        if let Some(waiting) = waiting.as_ref().filter(|waiting| waiting.by != session.caller.actor(None)) {
+            confirmable.push(hidden(&name, &format!("{value}&proposal={}", waiting.id)));
         }
         all.push(hidden(&name, &value));
         rows.push([key_link(id), operation(&id.operation), waiting.as_ref().map(proposal).unwrap_or_default()]);

@@ -151,7 +151,6 @@ pub(super) fn error(refusal: &Refusal) -> Html {
             "The original request may still take effect. Wait {}, then check again whether it happened.",
             units::duration(ms.div_ceil(1000).saturating_mul(1000))
         ),
-        (Code::VersionChanged, _) => "The record changed after you loaded it. Open it and review it again.".to_owned(),
         (Code::ResultUnknown, _) => "The change may or may not have been applied. Open the record to check.".to_owned(),
         _ => refusal.detail.to_string(),
     };

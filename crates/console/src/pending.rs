@@ -10,6 +10,7 @@ use semel_core::{
     limits,
     refusal::{Code, Refusal},
 };
+use semel_runtime::entropy;
 use tokio::time::Instant;
 
 /// A verdict that waits.
@@ -18,6 +19,8 @@ pub(super) struct Waiting {
     pub request: ResolveRequest,
     /// Who has given it.
     pub by: String,
+    /// Tells it from a verdict that its giver has replaced it with.
+    pub id: String,
     since: Instant,
 }
 
@@ -40,7 +43,7 @@ impl Pending {
         if all.len() >= limits::CONSOLE_PENDING_MAX {
             return Err(Refusal::new(Code::RateLimited, "too many verdicts need confirmation; confirm some first"));
         }
-        all.insert(place, Waiting { request, by: by.to_owned(), since: now });
+        all.insert(place, Waiting { request, by: by.to_owned(), id: entropy::uuid().hyphenated(), since: now });
         Ok(())
     }
 
@@ -51,13 +54,23 @@ impl Pending {
         (waiting.since.elapsed() < Duration::from_secs(limits::CONSOLE_PENDING_S)).then(|| waiting.clone())
     }
 
-    /// The verdict, to be proposed: somebody else than its giver confirms it.
-    pub(crate) fn confirm(&self, record: &RecordId, version: Position, by: &str) -> Result<Waiting, Refusal> {
+    /// The verdict, to be proposed: somebody else than its giver confirms it. `seen` is the id of the one that they saw.
+    pub(crate) fn confirm(
+        &self,
+        record: &RecordId,
+        version: Position,
+        seen: Option<&str>,
+        by: &str,
+    ) -> Result<Waiting, Refusal> {
         let waiting = self.of(record, version);
         let waiting = waiting
             .ok_or_else(|| Refusal::new(Code::WrongState, "there is no verdict to confirm; reload the record"))?;
         if waiting.by == by {
             return Err(Refusal::new(Code::WrongState, "you cannot confirm your own verdict; ask a second person"));
+        }
+        if seen.is_some_and(|seen| seen != waiting.id) {
+            let detail = "the proposed verdict was replaced after you looked; look at it again before you confirm it";
+            return Err(Refusal::new(Code::VersionChanged, detail));
         }
         Ok(waiting)
     }

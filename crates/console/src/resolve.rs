@@ -56,8 +56,8 @@ fn request_id(form: &Form) -> Option<Uuid> {
 /// A submitted verdict form.
 #[derive(Clone)]
 pub(super) enum Decision {
-    /// Confirms the verdict that another person proposed.
-    Confirm,
+    /// Confirms the verdict that another person proposed, which had this [id](Waiting::id) when it was shown.
+    Confirm(Option<String>),
     New {
         verdict: Verdict,
         evidence: Statement,
@@ -66,9 +66,13 @@ pub(super) enum Decision {
 }
 
 impl Decision {
+    pub(super) fn confirming(form: &Form) -> Self {
+        Self::Confirm(form.given("proposal").map(str::to_owned))
+    }
+
     pub(super) fn parse(form: &Form, now: Time) -> Result<Self, Refusal> {
         let verdict = match form.text("verdict") {
-            "confirm" => return Ok(Self::Confirm),
+            "confirm" => return Ok(Self::confirming(form)),
             "completed" if form.has("result") => Verdict::Completed(step_result(form)?),
             "declined" => Verdict::Completed(step_refusal(form)?),
             "correct" if form.has("result") => Verdict::Corrected(step_result(form)?),
@@ -157,12 +161,16 @@ impl<C: Calls, O: Observed> Console<C, O> {
                 return Err(Refusal::invalid("choose a decision: continue, skip_steps, run_items, hold_items or stop"));
             }
         };
-        let request = SteerRequest { record, reason, request_id: request_id(form), steering };
-        match steering {
-            Steering::Stop => self.calls.stop_request(caller, request).await?,
-            _ => self.calls.continue_request(caller, request).await?,
+        let version = Some(form.version()?);
+        let request = SteerRequest { record, reason, request_id: request_id(form), version, steering };
+        let answer = match steering {
+            Steering::Stop => self.calls.stop_request(caller, request).await,
+            _ => self.calls.continue_request(caller, request).await,
         };
-        Ok(to(&next))
+        match answer {
+            Ok(_) => Ok(to(&next)),
+            Err(refusal) => self.ask_again(session, form, &id, refusal).await,
+        }
     }
 
     /// Returns the record's new state, or `None` if the verdict now waits for a second person.
@@ -175,8 +183,8 @@ impl<C: Calls, O: Observed> Console<C, O> {
     ) -> Result<Option<StateWord>, Refusal> {
         let by = caller.actor(None);
         let request = match decision {
-            Decision::Confirm => {
-                let request = self.pending.confirm(id, version, by)?.request;
+            Decision::Confirm(seen) => {
+                let request = self.pending.confirm(id, version, seen.as_deref(), by)?.request;
                 let evidence = statement(format!("{} (confirmed by {by})", request.evidence.as_str()))?;
                 ResolveRequest { evidence, ..request }
             }
@@ -184,7 +192,9 @@ impl<C: Calls, O: Observed> Console<C, O> {
                 let request = request(id, version, verdict, evidence, request_id);
                 if self.two_person {
                     // Only records that exist take up room among the pending verdicts.
-                    self.calls.get(caller, GetRequest { record: id.clone().into(), with_outcome: false }).await?;
+                    let record =
+                        self.calls.get(caller, GetRequest { record: id.clone().into(), with_outcome: false }).await?;
+                    check_proposal(&record, &request)?;
                     let evidence = statement(format!("{} (found by {by})", request.evidence.as_str()))?;
                     self.pending.keep(id.clone(), ResolveRequest { evidence, ..request }, by)?;
                     return Ok(None);
@@ -209,6 +219,15 @@ impl<C: Calls, O: Observed> Console<C, O> {
         let (record, _) = self.calls.investigate(&session.caller, request).await?;
         Ok(to(&self.page_after(form, &record.id)?))
     }
+}
+
+/// Refuses at once what would only be refused when the second person confirms it.
+fn check_proposal(record: &Record, request: &ResolveRequest) -> Result<(), Refusal> {
+    if record.version != request.version {
+        let detail = "it has changed since you looked. Nothing was proposed, so look at it again before you decide";
+        return Err(Refusal::new(Code::VersionChanged, detail));
+    }
+    Ok(())
 }
 
 /// The result of a step or of a durable function.

@@ -2916,6 +2916,12 @@ pub struct SteerRequest {
     /// for the second time, and with `hold` each is held. Cannot be combined with `skip_steps`.
     #[prost(string, optional, tag = "5")]
     pub unknown_items: ::core::option::Option<::prost::alloc::string::String>,
+    /// The request's version when you looked at it. The call fails with `version_changed` if somebody has decided on the
+    /// request since, or if it has finished. `Continue` also fails if a step has changed, or if an attempt has failed in
+    /// a new way, and it leaves an inner call stopped that got a later stop of its own. Default: no check.
+    #[prost(uint64, optional, tag = "6")]
+    #[cfg_attr(feature = "json", serde(with = "crate::json::field::Decimal"))]
+    pub version: ::core::option::Option<u64>,
 }
 impl ::prost::Name for SteerRequest {
     const NAME: &'static str = "SteerRequest";

@@ -3,17 +3,17 @@
 use anyhow::anyhow;
 use clap::Args;
 use semel_api::service::held::triage::Action;
-use semel_core::{json::Json, limits};
+use semel_core::{json::Json, limits, refusal::Code};
 use semel_runtime::entropy;
 
 use super::{
     requests::{is_item, name_of},
-    subject::Subject,
+    subject::{Subject, arguments},
     view,
 };
 use crate::cli::shared::{
     answer::{note, print, records_of},
-    args::{Connection, Members, RecordName},
+    args::{Connection, Members, RecordName, decimal},
     call::Node,
     failure::Failure,
     show,
@@ -49,6 +49,9 @@ pub(crate) struct Steer {
     /// Why. Stored in the record's history and the audit log.
     #[arg(long, value_name = "TEXT")]
     reason: String,
+    /// The version that `semel get` showed. Fail if the request has changed since in a way that matters.
+    #[arg(long, value_name = "N", value_parser = decimal)]
+    version: Option<u64>,
     #[command(flatten)]
     connection: Connection,
 }
@@ -90,6 +93,11 @@ impl Continue {
         let way = Way { skip_steps: self.skip_steps, unknown_items: self.unknown_items.as_deref() };
         let Subject { operation, key, principal, .. } = &self.decision.record;
         if key.is_none() && principal.is_none() && !operation.contains('=') && !way.skip_steps {
+            if self.decision.version.is_some() {
+                return Err(Failure::Usage(
+                    "--version belongs to one call; add its key, or give one of its labels".into(),
+                ));
+            }
             return match way.unknown_items {
                 Some(_) => self.decision.decide_unknown_items(way),
                 None => self.decision.retry_optional_steps(),
@@ -132,6 +140,18 @@ impl Steer {
         }
     }
 
+    /// Continues one of many calls, unless it has changed since it was read.
+    fn continue_as_read(&self, node: &Node, call: &Json, way: Way<'_>) -> Result<bool, Failure> {
+        let body = decision(&name_of(call, "record"), &self.reason, way, Some(show::member(call, "version")));
+        match node.post("/v1/continue", &body, 0) {
+            Err(failure) if failure.is(Code::VersionChanged) => {
+                note(&self.connection, &format!("Left out, because it has just changed: {}", arguments(call)));
+                Ok(false)
+            }
+            answer => answer.map(|_| true),
+        }
+    }
+
     fn print_count(&self, count: u32, sequel: &str) {
         match self.connection.json {
             true => println!("{}", show::json(&Json::object([("continued", count.into())]).to_text())),
@@ -147,8 +167,7 @@ impl Steer {
         self.for_each_held(&node, |call| {
             let is_restored = show::member(call, "held") == "restored";
             if show::member(call, "record.operation") == *function && is_restored && has_unknown_items(call) {
-                node.post("/v1/continue", &decision(&name_of(call, "record"), &self.reason, way), 0)?;
-                count += 1;
+                count += u32::from(self.continue_as_read(&node, call, way)?);
             }
             Ok(())
         })?;
@@ -180,8 +199,7 @@ impl Steer {
                     && show::elements(&call, "actions").contains(&"continue".into())
                     && show::elements(&call, "steps").iter().all(|step| step.member("needs_person").is_none());
             if awaits_it {
-                node.post("/v1/continue", &decision(&name, &self.reason, Way::default()), 0)?;
-                count += 1;
+                count += u32::from(self.continue_as_read(&node, &call, Way::default())?);
             }
             Ok(())
         })?;
@@ -209,7 +227,8 @@ impl Steer {
     /// Sends the decision, and explains the view that it leaves.
     fn send(self, path: &str, way: Way<'_>, explain: impl FnOnce(&Json) -> String) -> Result<(), Failure> {
         let (node, name) = (Node::of(&self.connection)?, self.record.find(&self.connection, None)?);
-        print(&self.connection, &node.post(path, &decision(&name, &self.reason, way), 0)?);
+        let body = decision(&name, &self.reason, way, self.version.map(|version| version.to_string()));
+        print(&self.connection, &node.post(path, &body, 0)?);
         if let Ok(Some(view)) = view::of(&node, &Members::of(&name).json()) {
             note(&self.connection, &explain(&view));
         }
@@ -217,9 +236,10 @@ impl Steer {
     }
 }
 
-fn decision(name: &RecordName, reason: &str, way: Way<'_>) -> Json {
+fn decision(name: &RecordName, reason: &str, way: Way<'_>, version: Option<String>) -> Json {
     let mut members = Members::of(name);
     members.text("reason", reason);
+    members.opt_text("version", version.as_deref());
     members.flag("skip_steps", way.skip_steps);
     members.opt_text("unknown_items", way.unknown_items);
     members.text("request_id", &entropy::uuid().hyphenated());

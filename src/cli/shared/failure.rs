@@ -2,7 +2,10 @@
 
 use std::process::ExitCode;
 
-use semel_core::{json::Json, refusal::Obstacle};
+use semel_core::{
+    json::Json,
+    refusal::{Code, Obstacle},
+};
 use semel_records::rules::admin::token::NO_SUCH_TOKEN;
 
 use super::show::{self, printable};
@@ -75,6 +78,11 @@ impl Failure {
             Failure::Differ => String::new(),
             Failure::Failed(error) => with_causes(error),
         }
+    }
+
+    /// Whether the service refused with this code.
+    pub(crate) fn is(&self, code: Code) -> bool {
+        matches!(self, Failure::Refused { problem, .. } if show::member(problem, "code") == code.as_str())
     }
 
     /// What keeps a node from being ready, if this is its answer to `/readyz`.
@@ -151,7 +159,7 @@ fn advice(code: &str) -> Option<&'static str> {
         }
         "outcome_immutable" => "A different outcome is already recorded; `semel get --with-outcome` shows it.",
         "wrong_state" => "`semel get` shows the state of a record, `semel cluster status` that of a cluster.",
-        "version_changed" => "Read the record again with `semel get` before you decide.",
+        "version_changed" => "`semel get` shows it as it is now, and `semel history` who has changed it.",
         "owner_may_act" => {
             "Wait until effect_ms_max has passed (60 s by default), check again whether the effect \
              happened, then resolve."

@@ -182,6 +182,7 @@ def test_the_console_offers_both_choices(box: Sandbox, two_person: bool) -> None
         return request(url + path, urlencode(fields).encode(), headers=headers)
 
     def decide(decision: str, **fields: str) -> int:
+        fields["version"] = mailing.call()["version"]
         return int(post("/console/steer", **name, csrf=csrf, reason="r", decision=decision, **fields).status)
 
     mailing = Mailing(box, 40, config=f"console.two_person = {str(two_person).lower()}")

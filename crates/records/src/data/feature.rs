@@ -101,6 +101,7 @@ features! {
 
     10 Stops            "R94: a stop of the cluster lengthens the deadlines after which a key may run again."
     10 LastSteps        "R64: an optional step is retried only after its call's result, and only if nothing may have undone it."
+    10 SteeredVersions  "R50: a `stop` or a `continue` can name the version that the operator saw."
     10 AgeByClocks      "R5: a request is not too old because cluster time is ahead of every clock."
     10 ItemsAsSteps     "R78, R79, R95 and R96: items run side by side and fail as steps do, and a restore takes one decision."
 }

@@ -281,6 +281,14 @@ impl Model {
 
     pub(super) fn steer(&mut self, command: &Resolve, steering: Steering) -> Said {
         let Some((word, record)) = self.read(&command.record) else { return Said::Refused(Code::NotFound) };
+        let seen = command.version.0;
+        let is_stale = match steering {
+            Steering::Stop => seen > record.version || record.verdicts.iter().any(|(.., at)| *at > seen),
+            _ => seen != record.version,
+        };
+        if self.level >= 10 && seen != 0 && is_stale {
+            return Said::Refused(Code::VersionChanged);
+        }
         if record.grant.call().is_none() && !matches!(word, Word::Unsettled(_)) {
             return WRONG_STATE;
         }

@@ -390,6 +390,8 @@ fn attempts() -> impl Strategy<Value = (bool, Vec<Line>)> {
                         how,
                         &[
                             "continue a",
+                            "stop a version=2; continue a version=4",
+                            "stop a version=now; continue a version=now",
                             "suspend a fence=own; continue a; skip a",
                             "stop a",
                             "claim a fp=none cancel",

@@ -89,7 +89,12 @@ pub(crate) fn story_of_level_7() -> World {
         "claim pay of=call on_failure=hold after=read",
         "release pay fence=own evidence=no",
     ]);
-    run(&["claim call steps runner=worker at=1h+5s", "complete call fence=own", "suspend call fence=own", "stop call"]);
+    run(&[
+        "claim call steps runner=worker at=1h+5s",
+        "complete call fence=own",
+        "suspend call fence=own",
+        "stop call version=other",
+    ]);
     run(&["claim quick steps runner=caller", "claim price of=quick on_failure=retry result"]);
     world
 }
@@ -139,7 +144,7 @@ pub(crate) fn story_of_level_8() -> World {
         "claim refused steps runner=caller",
         "claim grant of=refused on_failure=retry optional",
         "claim paid of=refused on_failure=retry result refusal",
-        "continue refused",
+        "continue refused version=other",
         "restored kept=11s at=12s",
         "end-doubt",
         "all-recorded",

@@ -142,6 +142,7 @@ impl World {
             }
             "lost" => return Some(Position(self.state.globals().fence_floor.0.saturating_sub(1))),
             "other" => return Some(Position(1)),
+            "none" => return Some(Position(0)),
             _ => {}
         }
         let number = line.number(name)?;
@@ -344,7 +345,8 @@ impl World {
                 Logged::from(Command::Correct(Cow::Owned(resolve), self.details(line).unwrap_or_default()))
             }
             verb if let Some(steering) = data::Steering::parse(verb) => {
-                let line = Line::parse(&format!("{line} version=other verdict=unknown check_at=0s"));
+                let version = line.value("version").unwrap_or("none");
+                let line = Line::parse(&format!("{line} version={version} verdict=unknown check_at=0s"));
                 Logged::from(Command::Steer(Cow::Owned(self.resolve(&line, number)), steering))
             }
             "wake" => Logged::from(Command::Wake(&self.record(line))),

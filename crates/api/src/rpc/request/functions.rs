@@ -1,6 +1,9 @@
 //! Validates the fields and calls of durable functions.
 
-use semel_core::{id::Operation, refusal::Refusal};
+use semel_core::{
+    id::{Operation, Position},
+    refusal::Refusal,
+};
 use semel_proto::v1;
 use semel_records::data::Steering;
 use semel_records::data::{CallEnding, Runner, Supports};
@@ -225,6 +228,7 @@ impl TryFrom<v1::SteerRequest> for SteerRequest {
             record: record(m.record)?,
             reason: Statement::parse("reason", if m.reason.trim().is_empty() { String::new() } else { m.reason })?,
             request_id: uuid("request_id", m.request_id)?,
+            version: m.version.map(Position),
             steering,
         })
     }

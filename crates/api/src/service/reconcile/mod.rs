@@ -1,7 +1,8 @@
 //! Serves `investigate`, `resolve` and `forget`, with which an operator or a resolver settles or erases an outcome.
 //!
-//! `steer` serves `stop` and `continue`.
+//! `steer` serves `stop` and `continue`. `news` tells what has changed since a person looked.
 
+mod news;
 pub mod steer;
 
 use std::{borrow::Cow, sync::Arc};
@@ -77,7 +78,7 @@ pub(crate) async fn investigate(
     };
     let applied = replica.propose_by(caller, Command::Investigate(Cow::Owned(investigate), options).into()).await?;
     let (index, now) = (applied.index, applied.now);
-    let head = match applied.answer? {
+    let head = match applied.answer.map_err(|refusal| news::explain(replica, &target, request.version, refusal))? {
         Answer::Investigated(head) => head,
         other => return Err(mismatch(&other)),
     };
@@ -143,6 +144,7 @@ pub(crate) async fn resolve(
         _ => Command::Resolve(Cow::Owned(resolve), options, labels),
     };
     changed(replica.propose_by(caller, command.into()).await?)
+        .map_err(|refusal| news::explain(replica, &target, Some(request.version), refusal))
         .map_err(|refusal| explain_open_step(replica, caller, &target, refusal))
 }
 

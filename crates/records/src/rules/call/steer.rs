@@ -4,9 +4,9 @@
 //!
 //! - R50 A call that an operator has stopped starts no step and records no result, until an operator continues it. Only
 //!   an operator can let the code skip a step that an earlier attempt began (R45), because the store can't tell a
-//!   removed step from a renamed one.
+//!   removed step from a renamed one. A decision that names a version never overrules a later decision.
 
-use semel_core::refusal::Refusal;
+use semel_core::{id::Position, refusal::Refusal};
 
 use super::{calls, held, path, steps, waits};
 use crate::{
@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-/// Applies the decision. It names no version, because workers change that all the time.
+/// Applies the decision.
 pub(crate) fn apply(
     state: &mut impl State,
     command: &Resolve,
@@ -37,6 +37,7 @@ pub(crate) fn apply(
     let old = load_for_update(state, record, now).ok_or_else(not_found)?;
     let standing = Standing::of(Some(&old), now, state.globals());
     let (_, grant) = standing.present().ok_or_else(not_found)?;
+    check_version(state, &old, command.version, steering)?;
     match old.terms.role() {
         Role::Call(_) => {}
         _ if !matches!(standing, Standing::Indeterminate { .. }) => return Err(wrong_state(standing.word())),
@@ -84,6 +85,17 @@ pub(crate) fn apply(
     }
     waits::end_quiet(state, record, now);
     Ok(answer)
+}
+
+/// `seen` is 0 if the decision names no version. Every step changes that of a running call, so nobody could stop a busy
+/// one at an exact version. A stop starts nothing and can be taken back, so only a later decision makes it stale.
+fn check_version(state: &impl State, call: &Head, seen: Position, steering: Steering) -> Result<(), Refusal> {
+    let decided = call.resolves.last().map_or(Position(0), |decision| decision.version);
+    let is_timely_stop = steering == Steering::Stop && (decided..=call.version).contains(&seen);
+    if seen == Position(0) || is_timely_stop || !Feature::SteeredVersions.is_on(state.globals()) {
+        return Ok(());
+    }
+    reconcile::same_version(call, seen)
 }
 
 fn go_on(request: &mut Terms, moment: Moment) {

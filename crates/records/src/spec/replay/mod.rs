@@ -46,6 +46,7 @@ const EXEMPT: &[(&str, Unnoticed)] = &[
     // Redundant: without a progress, only the options of level 8's commands would change anything.
     ("rules/call/attempts.rs note_end CallProgress", Unnoticed::On),
     // No release has feature level 10 yet.
+    ("rules/call/steer.rs check_version SteeredVersions", Unnoticed::Off),
     ("rules/key/claim.rs is_too_old AgeByClocks", Unnoticed::Off),
     ("rules/call/held.rs awaits_optional_steps LastSteps", Unnoticed::Off),
     ("rules/call/optional.rs in_doubt LastSteps", Unnoticed::Off),
