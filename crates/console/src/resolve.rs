@@ -5,10 +5,11 @@ use maud::{Html, html};
 use semel_api::{
     auth::{Caller, Method},
     http::admin::Observed,
+    rpc::request::content_type as checked_content_type,
     service::{
         Calls,
         answer::Record,
-        reconcile::steer::SteerRequest,
+        reconcile::{outcome::Reader, steer::SteerRequest},
         request::{GetRequest, Headers, InvestigateRequest, Outcome, Payload, ResolveRequest, Statement, Verdict},
     },
     settle::Entry,
@@ -227,7 +228,10 @@ fn check_proposal(record: &Record, request: &ResolveRequest) -> Result<(), Refus
         let detail = "it has changed since you looked. Nothing was proposed, so look at it again before you decide";
         return Err(Refusal::new(Code::VersionChanged, detail));
     }
-    Ok(())
+    match &request.verdict {
+        Verdict::Completed(outcome) | Verdict::Corrected(outcome) => Reader::of(record).check(outcome),
+        Verdict::NoEffect | Verdict::Unknown { .. } => Ok(()),
+    }
 }
 
 /// The result of a step or of a durable function.
@@ -281,7 +285,15 @@ fn outcome(form: &Form) -> Result<Outcome, Refusal> {
     if form.text("body").trim().is_empty() != form.given("no_body").is_some() {
         return Err(Refusal::invalid("either enter the body that retries should get or tick \"It has no body\""));
     }
-    Ok(plain_outcome(form.number("status")?.unwrap_or(200), form.given("content_type").map(str::to_owned), body))
+    let content_type = form.given("content_type").map(str::trim).filter(|kind| !kind.is_empty());
+    let content_type = content_type.map(|kind| checked_content_type(kind.to_owned())).transpose()?;
+    let location = form.given("location").map(str::trim).filter(|address| !address.is_empty());
+    if location.is_some_and(|address| !address.bytes().all(|byte| byte.is_ascii_graphic())) {
+        return Err(Refusal::invalid("the location must be an address without spaces, such as /orders/7"));
+    }
+    let headers = Headers::parse(location.map(|to| ("location".to_owned(), to.to_owned())).into_iter().collect())?;
+    let status = form.number("status")?.unwrap_or(200);
+    Ok(Outcome { headers, ..plain_outcome(status, content_type, body) })
 }
 
 fn plain_outcome(status: i32, content_type: Option<String>, body: Vec<u8>) -> Outcome {
@@ -339,6 +351,7 @@ pub(super) fn response_fields(typed: Typed<'_>) -> Html {
             div.hint { "Retries get this response. It can't be changed later." }
             label { "Status " input name="status" inputmode="numeric" value=(typed.text_or("status", "200")) size="4"; }
             label { "Content type " input name="content_type" value=(typed.text_or("content_type", "application/json")) size="16"; }
+            label { "Location, if the response has that header " input name="location" value=(typed.text_or("location", "")) placeholder="/orders/7"; }
             label { "Body " textarea name="body" rows="3" data-checked { (typed.lines("body")) } }
             label { (typed.checkbox("no_body")) " It has no body" }
             label { (typed.checkbox("body_is_base64")) " The body is base64" }

@@ -22,6 +22,7 @@ pub(super) fn is_correctable(refusal: &Refusal) -> bool {
 pub(super) fn unsent(path: &str, form: &Form, refusal: &Refusal) -> Html {
     let texts = [
         ("result", "Result"),
+        ("location", "Location"),
         ("body", "Body"),
         ("refusal", "Refusal"),
         ("evidence", "Evidence"),

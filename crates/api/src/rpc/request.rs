@@ -109,7 +109,11 @@ fn outcome(outcome: v1::Outcome) -> Checked<Outcome> {
     })
 }
 
-pub(crate) fn content_type(text: String) -> Checked<String> {
+/// Checks the media type of an outcome.
+///
+/// # Errors
+/// `invalid_argument`, if no response could carry it.
+pub fn content_type(text: String) -> Checked<String> {
     let max = limits::CONTENT_TYPE_BYTES_MAX;
     let printable = text.bytes().all(|b| (0x20..=0x7e).contains(&b));
     if text.is_empty() || text.len() > max || !printable {

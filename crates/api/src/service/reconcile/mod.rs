@@ -1,15 +1,16 @@
 //! Serves `investigate`, `resolve` and `forget`, with which an operator or a resolver settles or erases an outcome.
 //!
-//! `steer` serves `stop` and `continue`. `news` tells what has changed since a person looked.
+//! `steer` serves `stop` and `continue`. `news` tells what has changed since a person looked, and `outcome`
+//! checks a verdict's outcome.
 
 mod news;
+pub mod outcome;
 pub mod steer;
 
 use std::{borrow::Cow, sync::Arc};
 
 use semel_core::{
     id::{Fence, Position, Time},
-    json::Json,
     refusal::{Code, Refusal},
 };
 use semel_records::{
@@ -19,6 +20,7 @@ use semel_records::{
 use semel_runtime::entropy;
 use semel_storage::encryption::Field;
 
+use self::outcome::{NOT_STORED, Reader};
 use super::{
     answer::{OwnerAnswer, Record},
     claim::late_reports::wait_for_late_report,
@@ -114,8 +116,8 @@ pub(crate) async fn resolve(
     };
     let verdict = match &request.verdict {
         Verdict::Completed(outcome) | Verdict::Corrected(outcome) => {
-            check_step_result(replica, &target, outcome)?;
             let fence = fence_at(replica, &target, request.version).await?;
+            check_outcome(replica, &target, outcome, &request.resolver)?;
             let withheld = may_be_another_callers(replica, &target, outcome)?.then(|| without_response(outcome));
             data::Verdict::Completed(target.names.outcome(&target.record, fence, withheld.as_ref().unwrap_or(outcome)))
         }
@@ -194,8 +196,7 @@ fn may_be_another_callers(replica: &Replica<impl Log>, target: &Target, outcome:
 
 /// An outcome to which a route answers `outcome_not_stored`.
 fn without_response(outcome: &Outcome) -> Outcome {
-    let headers =
-        Headers::parse([("semel-not-stored".to_owned(), "true".to_owned())].into()).expect("it is a valid header");
+    let headers = Headers::parse([(NOT_STORED.to_owned(), "true".to_owned())].into()).expect("it is a valid header");
     Outcome {
         status: outcome.status,
         headers,
@@ -205,22 +206,20 @@ fn without_response(outcome: &Outcome) -> Outcome {
     }
 }
 
-/// A handler goes on with a step's verdict, which is final from then on. So mistyped JSON must not pass as text.
-pub(crate) fn check_step_result(
+/// Refuses an outcome that its reader could not use.
+fn check_outcome(
     replica: &Replica<impl Log>,
     target: &Target,
     outcome: &Outcome,
+    by: &ResolverOptions,
 ) -> Result<(), Refusal> {
-    let head = judged_head(replica, target);
-    let is_step = head.is_some_and(|head| head.terms.is_step() || head.terms.item().is_some());
-    let is_json = outcome.content_type.as_ref().is_none_or(|kind| kind.to_ascii_lowercase().contains("json"));
-    if is_step && is_json && !outcome.body.0.is_empty() && Json::parse(&outcome.body.0).is_err() {
-        return Err(Refusal::invalid(
-            "a step's result must be JSON, in which text has double quotes, as in \"ch_1\"; correct it, and resolve the \
-             step again",
-        ));
-    }
-    Ok(())
+    let Some(head) = judged_head(replica, target) else { return Ok(()) };
+    let (terms, is_resolver) = (&head.terms, !by.services.is_empty());
+    let is_read_by_sdk = terms.is_step() || terms.item().is_some() || terms.is_call();
+    let labels = target.names.opened_labels(&target.record, head.grant().and_then(|grant| grant.labels.as_ref()))?;
+    let method = labels.as_map().get("method").map(String::as_str);
+    let reader = Reader::named(target.id.operation.as_str(), method, is_read_by_sdk);
+    if is_resolver { reader.check_copy(outcome) } else { reader.check(outcome) }
 }
 
 /// Names the open step for which a verdict on a durable function was refused, if there is one.
