@@ -10,8 +10,8 @@ use semel_runtime::entropy;
 use crate::cli::shared::{
     answer::{ask, note, print},
     args::{
-        Connection, Members, OutcomeDetails, RecordName, decimal, duration_ms, duration_s, pair, read_input, read_json,
-        uuid,
+        Connection, Members, OutcomeDetails, RecordName, decimal, duration_ms, duration_s, evidence_text,
+        evidence_window_s, pair, read_input, read_json, uuid,
     },
     call::Node,
     failure::Failure,
@@ -65,7 +65,7 @@ pub(crate) struct Claim {
     #[arg(long, value_name = "DURATION", value_parser = duration_s)]
     replay: Option<u32>,
     /// Evidence window: how long after completion the key can't run again.
-    #[arg(long, value_name = "DURATION", value_parser = duration_s)]
+    #[arg(long, value_name = "DURATION", value_parser = evidence_window_s)]
     evidence: Option<u32>,
     /// Refuse the claim if it can't be recorded within this time.
     #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
@@ -238,7 +238,7 @@ owner_command! {
     Release "/v1/release" "Example:
   semel release charge order-7 --fence 42 --evidence 'the card was never sent'" {
         /// How you know that no effect happened. Required once the record was begun.
-        #[arg(long, value_name = "TEXT")]
+        #[arg(long, value_name = "TEXT", value_parser = evidence_text)]
         evidence: Option<String>,
     } |this, members| { members.opt_text("evidence", this.evidence.as_deref()); }
 }

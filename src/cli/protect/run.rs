@@ -29,7 +29,7 @@ use self::{
     output::Recorded,
 };
 use crate::cli::shared::{
-    args::{Connection, RecordName, duration_ms, duration_s, pair},
+    args::{Connection, RecordName, duration_ms, duration_s, evidence_window_s, pair},
     client::{StopSignals, builder, connect, failure, millis},
     failure::Failure,
     recovery::Recovery,
@@ -94,7 +94,7 @@ pub(crate) struct Run {
     #[arg(long, value_name = "DURATION", value_parser = duration_s)]
     replay: Option<u32>,
     /// How long the key is remembered, and so can't run again. Default: the longest that the policy allows (10 years unless changed).
-    #[arg(long, value_name = "DURATION", value_parser = duration_s)]
+    #[arg(long, value_name = "DURATION", value_parser = evidence_window_s)]
     evidence: Option<u32>,
     /// Compare runs by this text instead of their command line and standard input.
     #[arg(long, value_name = "TEXT")]

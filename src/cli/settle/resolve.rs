@@ -19,7 +19,7 @@ use super::{
 };
 use crate::cli::shared::{
     answer::{note, print},
-    args::{Connection, Members, OutcomeDetails, RecordName, decimal, local_actor, read_input},
+    args::{Connection, Members, OutcomeDetails, RecordName, decimal, evidence_text, local_actor, read_input},
     call::Node,
     failure::Failure,
     show,
@@ -103,7 +103,7 @@ pub(crate) struct Resolve {
     #[arg(long, value_name = "NAME")]
     service: Vec<String>,
     /// How you know. Stored in the record's history.
-    #[arg(long, value_name = "TEXT", required_unless_present = "apply")]
+    #[arg(long, value_name = "TEXT", value_parser = evidence_text, required_unless_present = "apply")]
     evidence: Option<String>,
     /// Fail unless the record has this version. Default: its current version.
     #[arg(long, value_name = "N", value_parser = decimal)]

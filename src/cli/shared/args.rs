@@ -297,6 +297,27 @@ pub(crate) fn duration_s(text: &str) -> Result<u32, String> {
     u32::try_from(Unit::SECONDS.parse(text)?).map_err(|_| "the longest duration is 49710d".to_owned())
 }
 
+/// `--evidence` where it is the evidence window.
+pub(crate) fn evidence_window_s(text: &str) -> Result<u32, String> {
+    duration_s(text).map_err(|error| {
+        format!(
+            "{error}. Here --evidence says for how long the key is remembered. It takes a text only in `semel resolve` \
+             and `semel release`"
+        )
+    })
+}
+
+/// `--evidence` where it says how a person knows.
+pub(crate) fn evidence_text(text: &str) -> Result<String, &'static str> {
+    if text.ends_with(char::is_alphabetic) && Unit::MILLISECONDS.parse(text).is_ok() {
+        return Err(
+            "this is a duration, but here --evidence says how you know, as in 'the provider lists it'. It sets \
+                    the evidence window only in `semel run` and `semel claim`",
+        );
+    }
+    Ok(text.to_owned())
+}
+
 /// `NAME=VALUE`.
 pub(crate) fn pair(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
