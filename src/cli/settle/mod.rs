@@ -7,9 +7,10 @@
 //! | `steer` | `continue`, `stop` |
 //! | `resolve`, `wake`, `reconcile`, `forget` | the command of that name |
 //!
-//! The other modules find the record that a person means (`subject`), filter a listing (`queue`), and print one request
-//! (`view`) or many (`requests`).
+//! The other modules find the record that a person means (`subject`), filter a listing (`queue`), print one request
+//! (`view`) or many (`requests`), and confirm a decision (`confirm`).
 
+pub(super) mod confirm;
 pub(super) mod forget;
 mod queue;
 pub(super) mod reconcile;
@@ -17,7 +18,7 @@ pub(super) mod records;
 pub(super) mod requests;
 pub(super) mod resolve;
 pub(super) mod steer;
-mod subject;
+pub(super) mod subject;
 pub(super) mod support;
-mod view;
+pub(super) mod view;
 pub(super) mod wake;

@@ -13,12 +13,12 @@ use semel_runtime::{
 use semel_storage::backup::manifest::time_text;
 
 use super::{
-    requests,
+    confirm, requests,
     subject::{self, Subject},
     view::{self, Naming},
 };
 use crate::cli::shared::{
-    answer::{note, print},
+    answer::note,
     args::{Connection, Members, OutcomeDetails, RecordName, decimal, evidence_text, local_actor, read_input},
     call::Node,
     failure::Failure,
@@ -86,7 +86,7 @@ pub(crate) struct Resolve {
     #[arg(long, conflicts_with_all = ["no_effect", "unknown", "file", "apply", "service"])]
     correct: bool,
     /// The effect did not happen and can't any more. Frees the key. An optional step of a durable function stays
-    /// indeterminate until a worker has run it.
+    /// open until a worker has run it.
     #[arg(long, group = "verdict")]
     no_effect: bool,
     /// The outcome is still unknown.
@@ -222,15 +222,20 @@ impl Resolve {
                 let found = node.post("/v1/get", &Members::of(&record).json(), 0)?.json;
                 self.check(&node, &found)?;
                 let mut version = show::member(&found, "version");
+                let mut given = given.map(|version| version.to_string());
                 if let Some(step) = self.only_step(&found) {
+                    // The person has seen the request, whose version says nothing about its step's.
+                    given.take_if(|given| *given == version);
                     record = requests::name_of(step, "record");
                     version = show::member(&node.post("/v1/get", &Members::of(&record).json(), 0)?.json, "version");
                 } else if found.member("has_steps").is_some() {
                     request = Some(found);
                 }
-                given.map_or(version, |version| version.to_string())
+                given.unwrap_or(version)
             }
         };
+        // A key that was freed has no name any more.
+        let subject = if self.connection.json { String::new() } else { confirm::full_name(&node, &record) };
         let mut answer = node.post("/v1/resolve", &self.body(&record, &version)?, 0).inspect_err(|failure| {
             // The commands for its held steps.
             if let (Failure::Refused { .. }, Some(request)) = (failure, &request)
@@ -242,13 +247,20 @@ impl Resolve {
         if let (Some(_), Json::Object(members)) = (&self.declined, &mut answer.json) {
             members.push(("outcome_kind".to_owned(), "refusal".into()));
         }
-        print(&self.connection, &answer);
-        if self.no_effect && show::member(&answer.json, "state") == "indeterminate" {
-            note(
-                &self.connection,
-                "The verdict is recorded. This optional step stays indeterminate until a worker has run it.",
-            );
-        }
+        let is_queued = self.no_effect && show::member(&answer.json, "state") == "indeterminate";
+        confirm::print(&self.connection, &node, &record, answer);
+        let sequel = if is_queued { " This optional step stays open until a worker has run it." } else { "" };
+        note(&self.connection, &format!("Recorded for {subject}: {}.{sequel}", self.finding()));
         Ok(())
+    }
+
+    fn finding(&self) -> &'static str {
+        match self {
+            Self { correct: true, .. } => "its value is corrected",
+            Self { declined: Some(_), .. } => "it was refused",
+            Self { no_effect: true, .. } => "it had no effect",
+            Self { unknown: true, .. } => "its outcome is still unknown",
+            _ => "it took effect",
+        }
     }
 }

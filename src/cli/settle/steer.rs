@@ -7,12 +7,13 @@ use semel_core::{json::Json, limits, refusal::Code};
 use semel_runtime::entropy;
 
 use super::{
+    confirm,
     requests::{is_item, name_of},
     subject::{Subject, arguments},
     view,
 };
 use crate::cli::shared::{
-    answer::{note, print, records_of},
+    answer::{note, records_of},
     args::{Connection, Members, RecordName, decimal},
     call::Node,
     failure::Failure,
@@ -104,10 +105,18 @@ impl Continue {
             };
         }
         self.decision.send("/v1/continue", way, |view| match show::member(view, "group").as_str() {
-            "held" => format!("It is still held. {}", show::member(view, "summary")),
-            _ => way.sequel().to_owned(),
+            "held" => format!(
+                "You have continued {}, but it is still held. {}",
+                full_name(view),
+                show::member(view, "summary")
+            ),
+            _ => format!("You have continued {}. {}", full_name(view), way.sequel()),
         })
     }
+}
+
+fn full_name(view: &Json) -> String {
+    show::member(view, "full_name")
 }
 
 /// Whether a record is a call that waits for `--unknown-items`.
@@ -117,8 +126,11 @@ fn has_unknown_items(record: &Json) -> bool {
 
 impl Steer {
     pub(crate) fn stop(self) -> Result<(), Failure> {
-        self.send("/v1/stop", Way::default(), |_| {
-            "No further step starts until `semel continue`. Nothing was undone.".to_owned()
+        self.send("/v1/stop", Way::default(), |view| {
+            format!(
+                "You have stopped {}. No further step starts until `semel continue`. Nothing was undone.",
+                full_name(view)
+            )
         })
     }
 
@@ -228,7 +240,7 @@ impl Steer {
     fn send(self, path: &str, way: Way<'_>, explain: impl FnOnce(&Json) -> String) -> Result<(), Failure> {
         let (node, name) = (Node::of(&self.connection)?, self.record.find(&self.connection, None)?);
         let body = decision(&name, &self.reason, way, self.version.map(|version| version.to_string()));
-        print(&self.connection, &node.post(path, &body, 0)?);
+        confirm::print(&self.connection, &node, &name, node.post(path, &body, 0)?);
         if let Ok(Some(view)) = view::of(&node, &Members::of(&name).json()) {
             note(&self.connection, &explain(&view));
         }
