@@ -6,7 +6,11 @@ use semel_api::{
     service::{
         answer::Record,
         command::terms::downstream_uuid,
-        describe::{advice::quoted, entry::Kind, view::View},
+        describe::{
+            advice::quoted,
+            entry::{Entry, Kind},
+            view::View,
+        },
         held::triage::Action,
         request::Verdict,
     },
@@ -18,7 +22,7 @@ use semel_runtime::entropy;
 use super::{
     content,
     form::{encoded, identity},
-    html::{hidden, relative, timestamp},
+    html::{hidden, relative, sentence, timestamp},
     pending::Waiting,
     resolve::{proposal, response_fields, verdict_fields},
     session::Session,
@@ -51,18 +55,16 @@ pub(super) struct Forms<'a> {
 
 impl Forms<'_> {
     pub(super) fn render(&self, questions: &[Question<'_>]) -> Html {
-        let offers = |action| self.request.recovery.triage.offers(action);
         let (given, open): (Vec<_>, Vec<_>) = questions.iter().partition(|one| is_correctable(one.record));
         let (by_hand, effects): (Vec<_>, Vec<_>) = open.into_iter().partition(|one| one.record.recovery.has_steps);
-        let way_on = match self.view.steps().any(|step| step.has_conflict()) {
-            true => "Let it go on. Of different items that have one id, only the first runs.",
-            false => "Let it go on after the steps that are done.",
-        };
+        let calls =
+            |action| self.view.calls_to_continue().filter(move |call| call.record.recovery.triage.offers(action));
+        let request = self.view.subject();
         html! {
-            @if offers(Action::RunItems) { div.card { (self.running_items()) } }
-            @if offers(Action::HoldItems) {
+            @for call in calls(Action::RunItems) { div.card { (self.running_items(call)) } }
+            @for call in calls(Action::HoldItems) {
                 div.card {
-                    (self.steer(Action::HoldItems, "Hold the unknown items", html! {
+                    (self.steer(call, Action::HoldItems, "Hold the unknown items of", html! {
                         p { "Each unknown item is held, also those that never ran. None runs until a person has settled it, as with the provider's export." }
                     }))
                 }
@@ -70,25 +72,25 @@ impl Forms<'_> {
             @for question in effects.iter().filter(|one| one.is_urgent) { (self.verdict(question)) }
             @for question in given {
                 details.card.correct open[question.is_urgent || question.waiting.is_some() || self.typed_verdict(question.record).is_some()] {
-                    summary.prose { "Correct the value of “" (self.view.name_of(&question.record.id)) "”" }
+                    summary.prose { "Correct the value of " (self.name(question.record)) }
                     (self.verdict(question))
                 }
             }
-            @if offers(Action::Continue) {
-                div.card { (self.steer(Action::Continue, "Continue", html! { p { (way_on) } })) }
+            @for call in calls(Action::Continue) {
+                div.card { (self.steer(call, Action::Continue, "Continue", html! { p { (self.way_on(call)) } })) }
             }
-            @if offers(Action::SkipSteps) { div.card { (self.skipping()) } }
-            @if offers(Action::Stop) {
-                details.card id="stop" open[self.typed_reason(Action::Stop).is_some()] {
+            @for call in calls(Action::SkipSteps) { div.card { (self.skipping(call)) } }
+            @if self.request.recovery.triage.offers(Action::Stop) {
+                details.card id="stop" open[self.typed_reason(request, Action::Stop).is_some()] {
                     summary { "Stop this request" }
-                    (self.steer(Action::Stop, "Stop", html! {
+                    (self.steer(request, Action::Stop, "Stop", html! {
                         p { "No further step starts until you continue it. A running step may still finish, and nothing is undone." }
                     }))
                 }
             }
             @for question in effects.iter().filter(|one| !one.is_urgent) {
                 details.card open[question.waiting.is_some() || self.typed_verdict(question.record).is_some()] {
-                    summary.prose { "Settle “" (self.view.name_of(&question.record.id)) "” by hand" }
+                    summary.prose { "Settle " (self.name(question.record)) " by hand" }
                     (self.verdict(question))
                 }
             }
@@ -102,12 +104,25 @@ impl Forms<'_> {
         }
     }
 
+    /// The name that tells a record from all others on the page.
+    fn name(&self, record: &Record) -> Html {
+        sentence(self.view.full_name_of(&record.id))
+    }
+
+    fn way_on(&self, call: &Entry) -> &'static str {
+        let mut steps = self.view.entries.iter().filter(|step| step.request.as_ref() == Some(&call.record.id));
+        match steps.any(Entry::has_conflict) {
+            true => "Let it go on. Of different items that have one id, only the first runs.",
+            false => "Let it go on after the steps that are done.",
+        }
+    }
+
     fn typed_verdict(&self, record: &Record) -> Typed<'_> {
         self.typed.having("evidence").with(&identity(&record.id))
     }
 
-    fn typed_reason(&self, action: Action) -> Typed<'_> {
-        self.typed.with(&[("decision", action.as_str())])
+    fn typed_reason(&self, call: &Entry, action: Action) -> Typed<'_> {
+        self.typed.with(&[("decision", action.as_str())]).with(&identity(&call.record.id))
     }
 
     /// The fields that name a record, and the request to return to. A corrected form keeps the version that was checked.
@@ -116,70 +131,62 @@ impl Forms<'_> {
             (hidden("csrf", &self.session.csrf))
             @for (name, value) in identity(&record.id) { (hidden(name, value)) }
             (hidden("version", typed.text_or("version", &record.version.to_string())))
+            (hidden("subject", self.view.full_name_of(&record.id)))
             (hidden("page", &encoded(&self.request.id)))
         }
     }
 
-    fn steer(&self, action: Action, button: &str, explanation: Html) -> Html {
-        let typed = self.typed_reason(action);
+    /// The call's name follows `button`.
+    fn steer(&self, call: &Entry, action: Action, button: &str, explanation: Html) -> Html {
+        let typed = self.typed_reason(call, action);
         html! {
             form.steer method="post" action="/console/steer" {
-                (self.target(self.request, typed))
+                (self.target(&call.record, typed))
                 (hidden("request_id", &entropy::uuid().hyphenated()))
                 (explanation)
                 label { "Why? (required)" input name="reason" value=(typed.text_or("reason", "")) required maxlength=(limits::STATEMENT_BYTES_MAX); }
-                button name="decision" value=(action.as_str()) { (button) }
+                button.prose name="decision" value=(action.as_str()) { (button) " " (self.name(&call.record)) }
             }
         }
     }
 
-    fn skipping(&self) -> Html {
-        let skipped = self.request.recovery.steps.iter().filter(|step| step.is_unreached);
+    fn skipping(&self, call: &Entry) -> Html {
+        let skipped = call.record.recovery.steps.iter().filter(|step| step.is_unreached);
         let names: Vec<_> = skipped.map(|step| self.view.name_of(&step.record.id)).collect();
         let warning = html! {
             p.prose {
-                "The code no longer reaches "
+                "The code of " (self.name(&call.record)) " no longer reaches "
                 @if names.is_empty() { "a step of an earlier attempt" } @else { strong { (names.join(", ")) } }
                 ". Ask a developer why. " strong { "If a step was only renamed, continuing runs it a second time." }
                 " If it was a fallback, the step that it replaced may run too."
             }
         };
         if self.two_person {
-            return html! { (warning) p.hint { "One person alone can't skip steps here. Use " code { "semel continue --skip-steps" } "." } };
+            let command = continue_command(&call.record, "--skip-steps");
+            return html! { (warning) p.hint.prose { "One person alone can't skip steps here. Use " code { (command) } "." } };
         }
         let consent = html! { (warning) label { input type="checkbox" name="removed" value="1" required; " It was removed on purpose" } };
-        self.steer(Action::SkipSteps, "Skip and continue", consent)
+        self.steer(call, Action::SkipSteps, "Skip and continue", consent)
     }
 
-    fn running_items(&self) -> Html {
+    fn running_items(&self, call: &Entry) -> Html {
         let warning = html! {
-            p { "Every unknown item runs. " strong { "Those that ran after the backup run a second time." } }
+            p.prose { "Every unknown item of " (self.name(&call.record)) " runs. " strong { "Those that ran after the backup run a second time." } }
         };
         if self.two_person {
-            let id = &self.request.id;
-            let (tenant, principal) = (quoted(id.tenant.as_str()), id.principal.as_str());
-            let principal =
-                if principal.is_empty() { String::new() } else { format!(" --principal={}", quoted(principal)) };
-            let name = [id.operation.as_str(), id.key.as_str()].map(quoted).join(" ");
-            let version = self.request.version;
-            let command = format!(
-                "semel continue --unknown-items=run --version={version} --reason=TEXT --tenant={tenant}{principal} -- {name}"
-            );
+            let command = continue_command(&call.record, "--unknown-items=run");
             return html! { (warning) p.hint.prose { "One person alone can't run them here. Use " code { (command) } "." } };
         }
         let consent = html! { (warning) label { input type="checkbox" name="may_repeat" value="1" required; " They may run twice" } };
-        self.steer(Action::RunItems, "Run the unknown items", consent)
+        self.steer(call, Action::RunItems, "Run the unknown items of", consent)
     }
 
     fn verdict(&self, question: &Question<'_>) -> Html {
         let (record, user) = (question.record, self.session.caller.actor(None));
         let typed = self.typed_verdict(record);
-        let subject = match question.kind {
-            Kind::Request => "the request".to_owned(),
-            kind => format!("the {} “{}”", kind.as_str(), self.view.name_of(&record.id)),
-        };
+        let (subject, people) = (self.name(record), &self.session.people);
         if let Some(other) = record.investigation.as_ref().filter(|running| running.actor != user) {
-            return html! { p.card.prose { (other.actor) " is checking " (subject) ". That reservation ends " (relative(other.deadline, self.now)) "." } };
+            return html! { p.card.prose { (people.name(&other.actor)) " is checking " (subject) ". That reservation ends " (relative(other.deadline, self.now)) "." } };
         }
         html! {
             @if let Some(waiting) = &question.waiting {
@@ -187,14 +194,14 @@ impl Forms<'_> {
                     (self.target(record, Typed::default()))
                     (hidden("proposal", &waiting.id))
                     p.prose { "About " (subject) ":" }
-                    (proposal(waiting))
+                    (proposal(waiting, people))
                     @if let Verdict::Completed(outcome) | Verdict::Corrected(outcome) = &waiting.request.verdict {
                         @if self.session.caller.permit(Method::GetOutcome).is_ok() { (content::body(&outcome.body.0)) }
                     }
                     @if waiting.by == user {
                         p.hint { "A second person must confirm this verdict." }
                     } @else {
-                        button name="verdict" value="confirm" { "Confirm" }
+                        button.prose name="verdict" value="confirm" { "Confirm the verdict on " (subject) }
                     }
                 }
             }
@@ -202,7 +209,7 @@ impl Forms<'_> {
                 form.card.verdict method="post" action="/console/resolve" {
                     (self.target(record, typed))
                     @if is_correctable(record) {
-                        (correction_fields(question, typed))
+                        (correction_fields(question, &subject, typed))
                     } @else {
                         (verdict_fields(&subject, self.choices(question, typed), self.two_person, typed))
                     }
@@ -263,12 +270,21 @@ impl Forms<'_> {
     }
 }
 
+/// For a decision that the console doesn't let one person make.
+fn continue_command(call: &Record, flag: &str) -> String {
+    let (id, version) = (&call.id, call.version);
+    let (tenant, principal) = (quoted(id.tenant.as_str()), id.principal.as_str());
+    let principal = if principal.is_empty() { String::new() } else { format!(" --principal={}", quoted(principal)) };
+    let name = [id.operation.as_str(), id.key.as_str()].map(quoted).join(" ");
+    format!("semel continue {flag} --version={version} --reason=TEXT --tenant={tenant}{principal} -- {name}")
+}
+
 fn is_correctable(step: &Record) -> bool {
     step.recovery.triage.offers(Action::Correct)
 }
 
 /// A result stays a result, and a refusal a refusal.
-fn correction_fields(question: &Question<'_>, typed: Typed<'_>) -> Html {
+fn correction_fields(question: &Question<'_>, subject: &Html, typed: Typed<'_>) -> Html {
     let is_refusal = question.record.outcome_kind == Some(OutcomeKind::Refusal);
     let (name, label) = if is_refusal { ("refusal", "The refusal's data") } else { ("result", "What it returned") };
     html! {
@@ -283,7 +299,7 @@ fn correction_fields(question: &Question<'_>, typed: Typed<'_>) -> Html {
             "Evidence: what was wrong? (required)"
             textarea name="evidence" rows="2" required maxlength=(limits::STATEMENT_BYTES_MAX) { (typed.lines("evidence")) }
         }
-        button { "Correct" }
+        button.prose { "Correct " (subject) }
     }
 }
 

@@ -9,7 +9,11 @@ use maud::{Html, html};
 use semel_api::{
     auth::Method,
     http::admin::Observed,
-    service::{Calls, answer::Record},
+    service::{
+        Calls,
+        answer::Record,
+        describe::{DESCRIBED_MAX, Detail},
+    },
 };
 use semel_core::{
     id::{Position, RecordId},
@@ -20,7 +24,7 @@ use semel_records::data::StateWord;
 use super::{
     Answer, Console,
     form::{Form, identity},
-    html::{badge, hidden, key_link, operation, state, table},
+    html::{badge, hidden, key_link, operation, sentence, state, table},
     page::{Page, error},
     pending::Pending,
     resolve::{Decision, proposal, response_fields, verdict_fields},
@@ -33,8 +37,20 @@ pub(super) const SELECTED_MAX: usize = 2 * semel_core::limits::CONSOLE_PAGE_ROWS
 /// Each selected record is a form field with this prefix and a row number.
 const FIELD_PREFIX: &str = "record.";
 
-/// A record, and the version that the user saw in the list.
-type Selected = (RecordId, Position);
+/// A selected record.
+struct Selected {
+    id: RecordId,
+    /// The version that the user saw in the list.
+    version: Position,
+    /// Its full name, unless it is gone.
+    name: Option<String>,
+}
+
+impl Selected {
+    fn cell(&self) -> Html {
+        html! { @if let Some(name) = &self.name { span.prose { (sentence(name)) } } @else { (operation(&self.id.operation)) } }
+    }
+}
 
 /// The checkbox that selects a row.
 pub(super) fn checkbox(row: usize, record: &Record) -> Html {
@@ -50,7 +66,7 @@ fn field(row: usize, id: &RecordId, version: Position) -> (String, String) {
 
 impl<C: Calls, O: Observed> Console<C, O> {
     /// Reads and authorizes the whole selection before anything is changed.
-    fn selection(session: &Session, form: &Form) -> Result<Vec<Selected>, Refusal> {
+    async fn selection(&self, session: &Session, form: &Form) -> Result<Vec<Selected>, Refusal> {
         session.caller.permit(Method::Resolve)?;
         let mut selection = Vec::new();
         for row in form.nested(FIELD_PREFIX) {
@@ -59,17 +75,24 @@ impl<C: Calls, O: Observed> Console<C, O> {
             }
             let name = row.record(Self::tenant(session, &row)?)?;
             let tenant = session.caller.authorize(Method::Resolve, name.tenant.as_ref(), &name.operation)?;
-            selection.push((name.within(tenant), row.version()?));
+            selection.push(Selected { id: name.within(tenant), version: row.version()?, name: None });
         }
         if selection.is_empty() {
             return Err(Refusal::invalid("no records are selected; go back and select at least one"));
+        }
+        for part in selection.chunks_mut(DESCRIBED_MAX) {
+            let views = self.views(&session.caller, part.iter().map(|one| &one.id).collect(), Detail::Brief).await?;
+            for one in part {
+                one.name =
+                    views.iter().find(|view| view.record().id == one.id).map(|view| view.subject().full_name.clone());
+            }
         }
         Ok(selection)
     }
 
     /// Shows the selected records and asks for the verdict.
-    pub(super) fn review(&self, session: &Session, form: &Form) -> Answer {
-        let selection = Self::selection(session, form)?;
+    pub(super) async fn review(&self, session: &Session, form: &Form) -> Answer {
+        let selection = self.selection(session, form).await?;
         Ok(self.ask(session, form, &selection, None))
     }
 
@@ -91,7 +114,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
 
     /// Applies the verdict, and shows the result for each record.
     pub(super) async fn settle_many(&self, session: &Session, form: &Form) -> Answer {
-        let selection = Self::selection(session, form)?;
+        let selection = self.selection(session, form).await?;
         if form.text("verdict") == "no_effect" && selection.len() > 1 {
             let detail = "keys are not freed in bulk without evidence for each; use Settle with the provider's export \
                           or a file of verdicts, or resolve them one by one";
@@ -106,7 +129,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
             new => new.clone(),
         });
         let rows = selection.iter().zip(decisions);
-        let calls: Vec<_> = rows.map(|((id, version), it)| self.apply(&session.caller, id, *version, it)).collect();
+        let calls: Vec<_> = rows.map(|(one, it)| self.apply(&session.caller, &one.id, one.version, it)).collect();
         let results = join_all(calls).await;
         let mut page = Page::new(session, "", form);
         page.heading("Results");
@@ -118,7 +141,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
 /// `pending` is given if verdicts need a second person.
 fn review(session: &Session, form: &Form, selection: &[Selected], pending: Option<&Pending>, typed: Typed<'_>) -> Html {
     let (mut rows, mut all, mut confirmable) = (Vec::new(), Vec::new(), Vec::new());
-    for (row, (id, version)) in selection.iter().enumerate() {
+    for (row, one @ Selected { id, version, .. }) in selection.iter().enumerate() {
         let (name, value) = field(row, id, *version);
         let waiting = pending.and_then(|pending| pending.of(id, *version));
         // Only verdicts shown on this page are confirmed, not ones proposed after it was loaded.
@@ -126,7 +149,7 @@ fn review(session: &Session, form: &Form, selection: &[Selected], pending: Optio
             confirmable.push(hidden(&name, &format!("{value}&proposal={}", waiting.id)));
         }
         all.push(hidden(&name, &value));
-        rows.push([key_link(id), operation(&id.operation), waiting.as_ref().map(proposal).unwrap_or_default()]);
+        rows.push([key_link(id), one.cell(), waiting.map(|it| proposal(&it, &session.people)).unwrap_or_default()]);
     }
     let submit = |fields: &[Html], content: Html| {
         html! {
@@ -143,13 +166,13 @@ fn review(session: &Session, form: &Form, selection: &[Selected], pending: Optio
             "Selected: " strong { (selection.len()) } ". Each record gets the same verdict, evidence and outcome, "
             "so do not put one customer's data in the body."
         }
-        (table(["Key", "Operation", if pending.is_some() { "Proposed verdict" } else { "" }], rows))
+        (table(["Key", "Request", if pending.is_some() { "Proposed verdict" } else { "" }], rows))
         @if !confirmable.is_empty() {
             (submit(&confirmable, html! {
                 button name="verdict" value="confirm" { "Confirm proposed verdicts (" (confirmable.len()) ")" }
             }))
         }
-        (submit(&all, verdict_fields("these requests", html! {
+        (submit(&all, verdict_fields(&html! { "these requests" }, html! {
             label { (typed.verdict("completed")) " " strong { "They happened." } }
             (response_fields(typed))
             p.hint {
@@ -164,16 +187,17 @@ fn report(form: &Form, selection: &[Selected], results: &[Result<Option<StateWor
     let applied = results.iter().filter(|result| matches!(result, Ok(Some(_)))).count();
     let failed = results.iter().filter(|result| result.is_err()).count();
     let waiting = results.len() - applied - failed;
-    let rows = selection.iter().zip(results).map(|((id, _), result)| {
+    let rows = selection.iter().zip(results).map(|(one, result)| {
         let result = match result {
-            Ok(Some(new @ StateWord::Indeterminate)) if form.text("verdict") == "no_effect" => {
-                html! { (state(*new)) " until a worker has run it" }
+            Ok(Some(StateWord::Indeterminate)) if form.text("verdict") == "no_effect" => {
+                html! { "It stays open until a worker has run it" }
             }
+            Ok(Some(StateWord::Indeterminate | StateWord::InProgress)) => html! { "Its outcome is still unknown" },
             Ok(Some(new)) => state(*new),
             Ok(None) => badge("needs_confirmation"),
             Err(refusal) => html! { (badge("error")) (error(refusal)) },
         };
-        [key_link(id), operation(&id.operation), result]
+        [key_link(&one.id), one.cell(), result]
     });
     html! {
         p.card.refused[failed > 0] role="status" {
@@ -181,7 +205,7 @@ fn report(form: &Form, selection: &[Selected], results: &[Result<Option<StateWor
             @if waiting > 0 { " Waiting for a second person: " (waiting) "." }
             @if failed > 0 { " Errors: " (failed) "." }
         }
-        (table(["Key", "Operation", "Result"], rows))
+        (table(["Key", "Request", "Result"], rows))
         p { a href=(form.link("/console/queue", &["tenant"], &[])) { "Back to the queue" } }
     }
 }

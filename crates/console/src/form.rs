@@ -97,6 +97,13 @@ impl Form {
         self.0.iter().filter_map(|(name, value)| Some((name.as_str(), value.as_deref()?)))
     }
 
+    /// The other fields.
+    pub(crate) fn without(&self, name: &str) -> Self {
+        let mut fields = self.0.clone();
+        fields.remove(name);
+        Self(fields, None)
+    }
+
     /// A field; empty where there is none.
     pub(crate) fn text(&self, name: &str) -> &str {
         self.0.get(name).and_then(Option::as_deref).unwrap_or_default()

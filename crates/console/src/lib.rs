@@ -160,7 +160,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
             .route("/console/resolve", post(action!(settle)))
             .route("/console/steer", post(action!(steer)))
             .route("/console/records", get(page!(list, View::Records)))
-            .route("/console/review", post(handler!(done, async |it, who, form| it.review(who, form))))
+            .route("/console/review", post(action!(review)))
             .route("/console/resolve-many", post(action!(settle_many)))
             .route("/console/key", get(page!(key)).post(action!(cancel)))
             .route("/console/investigate", post(action!(reserve)))

@@ -52,6 +52,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
         let name = form.record(Self::tenant(session, form)?)?;
         let id = name.clone().within(session.caller.tenant(name.tenant.as_ref())?);
         let named = self.read(&session.caller, &id, false).await?;
+        page.push(super::resolve::confirmation(session, form));
         self.request(session, form, named.as_ref().map_or(&id, request_id), page).await
     }
 

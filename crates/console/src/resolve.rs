@@ -1,9 +1,10 @@
 //! Reads and applies a person's decision on one record.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use http::StatusCode;
 use maud::{Html, html};
 use semel_api::{
-    auth::{Caller, Method},
+    auth::{Caller, Method, People},
     http::admin::Observed,
     rpc::request::content_type as checked_content_type,
     service::{
@@ -15,7 +16,7 @@ use semel_api::{
     settle::Entry,
 };
 use semel_core::{
-    id::{Position, RecordId, Time, Uuid},
+    id::{Position, RecordId, Time, Uuid, hex},
     json::Json,
     limits,
     refusal::{Code, Refusal},
@@ -27,7 +28,7 @@ use sha2::{Digest, Sha256};
 use super::{
     Answer, Console, content,
     form::{Form, identity},
-    html::hidden,
+    html::{hidden, sentence},
     page::Page,
     pending::Waiting,
     session::Session,
@@ -100,10 +101,19 @@ impl<C: Calls, O: Observed> Console<C, O> {
         let name = form.record(Self::tenant(session, form)?)?;
         let tenant = caller.authorize(Method::Resolve, name.tenant.as_ref(), &name.operation)?;
         let id = name.within(tenant);
-        let next = self.page_after(form, &id)?;
-        let apply = async { self.apply(caller, &id, form.version()?, Decision::parse(form, self.node.time())?).await };
+        let request = Self::sender(form, &id)?;
+        let apply = async {
+            let decision = Decision::parse(form, self.node.time())?;
+            let finding = match &decision {
+                Decision::Confirm(_) => "the verdict that you have confirmed",
+                Decision::New { verdict, .. } => finding(verdict),
+            };
+            let state = self.apply(caller, &id, form.version()?, decision).await?;
+            let done = if state.is_some() { "Recorded" } else { "Proposed to a second person" };
+            Ok(format!("{done} for {}: {finding}.", subject(form)))
+        };
         match apply.await {
-            Ok(_) => Ok(to(&next)),
+            Ok(done) => Ok(to(&self.page_after(session, &request, &done))),
             Err(refusal) => self.ask_again(session, form, &id, refusal).await,
         }
     }
@@ -125,12 +135,12 @@ impl<C: Calls, O: Observed> Console<C, O> {
         Ok(request.map_or_else(|| id.clone(), |name| name.within(id.tenant.clone())))
     }
 
-    /// The address of that page.
-    fn page_after(&self, form: &Form, id: &RecordId) -> Result<String, Refusal> {
-        let request = Self::sender(form, id)?;
+    /// The address of that page, which confirms what was done.
+    fn page_after(&self, session: &Session, request: &RecordId, done: &str) -> String {
         let until = self.node.time().plus_ms(RELOAD_MS).0.to_string();
-        let fields = [&identity(&request)[..], &[("reload_until", &until)]].concat();
-        Ok(form.link("/console/record", &[], &fields))
+        let proof = proof(session, done);
+        let fields = [&identity(request)[..], &[("done", done), ("proof", &proof), ("reload_until", &until)]].concat();
+        Form::default().link("/console/record", &[], &fields)
     }
 
     /// Continues or stops a request.
@@ -138,7 +148,8 @@ impl<C: Calls, O: Observed> Console<C, O> {
         let (caller, record) = (&session.caller, form.record(Self::tenant(session, form)?)?);
         let tenant = caller.authorize(Method::Resolve, record.tenant.as_ref(), &record.operation)?;
         let id = record.clone().within(tenant);
-        let next = self.page_after(form, &id)?;
+        let verb = if form.text("decision") == "stop" { "stopped" } else { "continued" };
+        let next = self.page_after(session, &Self::sender(form, &id)?, &format!("You have {verb} {}.", subject(form)));
         let reason = match Statement::parse("reason", form.text("reason").trim().to_owned()) {
             Ok(reason) => reason,
             Err(refusal) => return self.ask_again(session, form, &id, refusal).await,
@@ -218,8 +229,36 @@ impl<C: Calls, O: Observed> Console<C, O> {
             resolver: Default::default(),
         };
         let (record, _) = self.calls.investigate(&session.caller, request).await?;
-        Ok(to(&self.page_after(form, &record.id)?))
+        let (request, done) = (Self::sender(form, &record.id)?, format!("You have reserved {}.", subject(form)));
+        if form.given("verdict").or(form.given("evidence")).is_none() {
+            return Ok(to(&self.page_after(session, &request, &done)));
+        }
+        // A redirect would lose what was typed. The reservation has changed the version, so the form gets the new one.
+        let (typed, mut page) = (form.without("version"), Page::new(session, "", form));
+        page.push(notice(&done));
+        self.request_with(session, form, &request, Typed::of(&typed), &mut page).await?;
+        Ok(page.response(StatusCode::OK))
     }
+}
+
+/// The name under which a form has shown its record.
+fn subject(form: &Form) -> &str {
+    form.given("subject").unwrap_or(form.text("key"))
+}
+
+/// Only this session's own redirect can have it, so no link can tell a person that something was recorded.
+fn proof(session: &Session, done: &str) -> String {
+    hex(&Sha256::new().chain_update(session.csrf.as_bytes()).chain_update(done).finalize()[..16])
+}
+
+/// Says what the form has done that has led to this address.
+pub(super) fn confirmation(session: &Session, address: &Form) -> Html {
+    let done = address.given("done").filter(|done| address.text("proof") == proof(session, done));
+    done.map(notice).unwrap_or_default()
+}
+
+fn notice(done: &str) -> Html {
+    html! { p.card.prose id="done" role="status" { (sentence(done)) } }
 }
 
 /// Refuses at once what would only be refused when the second person confirms it.
@@ -331,17 +370,29 @@ pub(super) fn statement(text: String) -> Result<Statement, Refusal> {
     Statement::parse("evidence", text)
 }
 
+fn finding(verdict: &Verdict) -> &'static str {
+    match verdict {
+        Verdict::Completed(outcome) if content::is_refusal(&outcome.headers) => "it was refused",
+        Verdict::Completed(_) => "it took effect",
+        Verdict::Corrected(_) => "its value is corrected",
+        Verdict::NoEffect => "it had no effect",
+        Verdict::Unknown { .. } => "its outcome is still unknown",
+    }
+}
+
 /// A verdict that waits for confirmation.
-pub(super) fn proposal(waiting: &Waiting) -> Html {
-    let verdict = match &waiting.request.verdict {
-        Verdict::Completed(outcome) if content::is_refusal(&outcome.headers) => "it was refused".to_owned(),
-        Verdict::Completed(outcome) => format!("it took effect, with status {}", outcome.status),
-        Verdict::Corrected(_) => "its value is corrected".to_owned(),
-        Verdict::NoEffect => "it had no effect".to_owned(),
-        Verdict::Unknown { .. } => "still unknown".to_owned(),
-    };
-    let evidence = waiting.request.evidence.as_str();
-    html! { div.prose { strong { (waiting.by) } " proposes: " (verdict) ". Evidence: " (evidence) } }
+pub(super) fn proposal(waiting: &Waiting, people: &People) -> Html {
+    let ResolveRequest { verdict, evidence, .. } = &waiting.request;
+    html! {
+        div.prose {
+            strong { (people.name(&waiting.by)) } " proposes: " (finding(verdict))
+            @if let Verdict::Completed(outcome) = verdict && !content::is_refusal(&outcome.headers) {
+                ", with status " (outcome.status)
+                @if let Some(location) = outcome.headers.as_map().get("location") { " and the location " code { (location) } }
+            }
+            ". Evidence: " (people.named_in(evidence.as_str()))
+        }
+    }
 }
 
 /// The fields of the response that retries of a completed request get.
@@ -360,7 +411,7 @@ pub(super) fn response_fields(typed: Typed<'_>) -> Html {
 }
 
 /// The fields that [`Decision::parse`] reads around the given choices, and the submit button.
-pub(super) fn verdict_fields(subject: &str, choices: Html, two_person: bool, typed: Typed<'_>) -> Html {
+pub(super) fn verdict_fields(subject: &Html, choices: Html, two_person: bool, typed: Typed<'_>) -> Html {
     html! {
         // Submitting the same form twice returns the first result.
         (hidden("request_id", &entropy::uuid().hyphenated()))
@@ -375,6 +426,6 @@ pub(super) fn verdict_fields(subject: &str, choices: Html, two_person: bool, typ
             textarea name="evidence" rows="2" required maxlength=(limits::STATEMENT_BYTES_MAX) { (typed.lines("evidence")) }
         }
         @if two_person { p.hint { "A second person must confirm the verdict." } }
-        button { "Resolve" }
+        button.prose { "Resolve " (subject) }
     }
 }

@@ -92,6 +92,41 @@ for (const form of document.querySelectorAll('form.settle, form.verdict, form.st
   for (const type of ['change', 'submit']) form.addEventListener(type, keep);
 }
 
+// Sending one of a page's forms must not empty the others, so their texts are carried to the next page. A choice or a
+// tick is carried only to the same version of its record.
+const decisions = [...document.querySelectorAll('form.verdict, form.steer')].map(form => {
+  const about = ['tenant', 'principal', 'operation', 'key'].map(name => form.elements[name].value);
+  const id = JSON.stringify([document.querySelector('.who').textContent, form.querySelector('button').value, about]);
+  return { form, id, version: form.elements.version.value, fields: [...form.querySelectorAll('input:not([type=hidden]), textarea')] };
+});
+if (decisions.length) {
+  const isBox = field => field.type === 'radio' || field.type === 'checkbox';
+  const isFilled = field => (isBox(field) ? field.checked !== field.defaultChecked : field.value !== field.defaultValue);
+  const placeOf = field => (isBox(field) ? `${field.name}=${field.value}` : field.name);
+  const drafts = JSON.parse(sessionStorage.getItem('drafts') ?? '{}');
+  sessionStorage.removeItem('drafts');
+  for (const { form, id, version, fields } of decisions.filter(({ id }) => id in drafts)) {
+    for (const field of fields.filter(field => placeOf(field) in drafts[id].values)) {
+      if (!isBox(field)) field.value = drafts[id].values[field.name];
+      else if (drafts[id].version === version) field.checked = drafts[id].values[placeOf(field)];
+      form.closest('details')?.setAttribute('open', '');
+    }
+  }
+  for (const { form, fields } of decisions.filter(({ id }) => id in drafts || location.pathname !== '/console/record')) {
+    // The answer to a form becomes the request's page, so that reloading it keeps the text and sends nothing again.
+    if (location.pathname !== '/console/record') history.replaceState(history.state, '', `/console/record?${form.elements.page.value}`);
+    if (fields.length) form.dispatchEvent(new Event('change'));
+  }
+  document.addEventListener('submit', ({ target }) => {
+    if (!target.elements.page) return;
+    // A field that the server has filled in again has its text as its default.
+    const isKept = field => isFilled(field) || (isBox(field) ? field.checked : field.matches('textarea, [name=reason]') && field.value);
+    const valuesOf = fields => Object.fromEntries(fields.filter(isKept).map(field => [placeOf(field), isBox(field) ? field.checked : field.value]));
+    const others = decisions.filter(({ form }) => form !== target).map(({ id, version, fields }) => [id, { version, values: valuesOf(fields) }]);
+    sessionStorage.setItem('drafts', JSON.stringify(Object.fromEntries(others)));
+  });
+}
+
 // No server can fill in a file field, so a dry run leaves its page only when it has a plan.
 document.querySelector('form.settle')?.addEventListener('submit', async event => {
   event.preventDefault();

@@ -8,7 +8,7 @@ use semel_core::{
 
 use super::{
     form::{Form, address},
-    html::{fact, hidden, prose},
+    html::{fact, hidden, prose, sentence},
     plans::is_final,
 };
 
@@ -30,7 +30,10 @@ pub(super) fn unsent(path: &str, form: &Form, refusal: &Refusal) -> Html {
     ];
     let record = form.given("tenant").and_then(|name| Tenant::parse(name).ok()).zip(form.record(None).ok());
     html! {
-        dl id="typed" { @for (name, title) in texts { @if let Some(text) = form.given(name) { (fact(title, prose(text))) } } }
+        dl id="typed" {
+            @if let Some(subject) = form.given("subject") { (fact("About", sentence(subject))) }
+            @for (name, title) in texts { @if let Some(text) = form.given(name) { (fact(title, prose(text))) } }
+        }
         form.inline method="post" action=(path) {
             @if !is_final(refusal) {
                 @for (name, value) in form.fields() { (hidden(name, value)) }
@@ -41,7 +44,7 @@ pub(super) fn unsent(path: &str, form: &Form, refusal: &Refusal) -> Html {
     }
 }
 
-/// The form that was rejected, if there is one. Never the fields of an address: a link must not fill in a verdict.
+/// The form that was rejected or has only reserved its record, if there is one. Never the fields of an address: a link must not fill in a verdict.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Typed<'a>(Option<&'a Form>);
 
