@@ -326,7 +326,8 @@ def test_a_wrong_or_incomplete_file_frees_nothing(queue):
         assert error in queue.rest(text, "key", status=2, **options), text
     assert "cut off" in queue.rest("key\n1\n3", "key", status=1)["problems"][0]["problem"]
     assert lines(queue.rest("2\nkey\n1\n", "key", rows=1, status=1)) == [1]
-    assert "(--since), and up to" in queue.dry_run("--match=key", "--rest-no-effect", status=2)
+    all_at_once = queue.dry_run("--match=key", "--rest-no-effect", status=2)
+    assert all(flag in all_at_once for flag in ("--since", "--as-of", "--rows", "--ran", "--operation"))
     assert "--operation" in queue.dry_run("--match=key", "--ran=all", status=2)
     assert "--completed" in queue.dry_run("--match=key", "--ran=all", "--operation=pay", status=2)
     assert "is not a plan" in queue.dry_run("--plan=body.json", status=2)
@@ -630,7 +631,7 @@ def test_in_the_console_a_plan_needs_a_second_person(box):
         "field": "downstream_key",
         "column": "ref",
         "ran": "all",
-        "status": 201,
+        "no_body": 1,
     }
     fields |= {"rest": 1, "rows": 1, "since": "2020-01-01T00:00", "as_of": now()}
     assert (
@@ -747,7 +748,7 @@ def test_a_lost_request_that_nobody_has_retried_does_not_run_after_the_quarantin
             assert queue.apply() == {"completed": 1, "no_effect": 0, "lost": 3, "refused": []}
     else:
         person = Console(queue.node, token("acme"))
-        fields = {"evidence": "the bank", "operation": "POST /orders", "field": "key", "column": "key", "status": 201}
+        fields = {"evidence": "the bank", "operation": "POST /orders", "field": "key", "column": "key", "no_body": 1}
         page = person.upload(file=text, ran="all", **fields).headers["location"]
         assert "Lost requests: 3" in person.get(page).text
         person.post("/console/plan", f"csrf={person.csrf}&id={page.rpartition('=')[2]}")
@@ -912,7 +913,7 @@ def test_a_run_resumes_after_the_cluster_was_lost_midway(box):
     until(lambda: "state" not in queue.call("get", "order-0"), "the first verdict")
     node.kill()
     assert run.wait() == 3
-    assert "repeat this command to resume" in run.log.read_text()
+    assert "Repeat this command to resume" in run.log.read_text()
     node.start().wait_ready()
     assert queue.held()
     assert queue.apply() == {"completed": 1, "no_effect": 2999, "refused": []}

@@ -153,6 +153,32 @@ def test_a_row_that_names_an_order_settles_only_the_step_that_the_user_names(sho
     assert totals(shop.dry_run(*flags, "--step=ship")) == (1, 0, 0)
 
 
+def test_a_dry_run_begins_with_its_totals_and_names_only_a_few_items(shop):
+    for number in range(6):
+        shop.order(number, "items")
+    shop.order(7, "ship")
+    shop.save([row | {"verdict": "completed", "outcome_body": "7"} for row in shop.export("--needs-person")])
+    text = shop.box.run("resolve", "--file=f.csv", "--evidence=e").stdout
+    assert text.startswith("Dry run: 13 completed, 0 freed to run again, 0 left held.\n")
+    assert text.count("item `mail/user-") == 5 and "and 7 more" in text
+    shop.box.run("resolve", "order=7", "--step=ship", "--no-effect", "--evidence=e")
+    for shown in (text, shop.box.run("resolve", "--apply=f.csv.plan", status=1).stdout):
+        assert "\nstep `ship` of checkout order=7 (cart-7)" in shown
+
+
+def test_a_dry_run_reports_a_response_that_no_retry_could_get(shop):
+    responses = [("20", "{}"), ("2011", "{}"), ("201", "{"), ("204", "{}"), ("201", "{}")]
+    for number in range(len(responses)):
+        shop.hold(f"order-{number}", "POST /orders")
+    rows = zip(sorted(shop.export(), key=lambda row: row["key"]), responses, strict=True)
+    verdict = {"verdict": "completed", "outcome_content_type": "application/json"}
+    shop.save([row | verdict | {"outcome_status": status, "outcome_body": body} for row, (status, body) in rows])
+    plan = shop.dry_run(status=1)
+    assert [problem["line"] for problem in plan["problems"]] == [2, 3, 4, 5] and totals(plan) == (1, 0, 4)
+    assert re.findall(r"Line (\d):", shop.console.get(shop.upload()).text) == ["2", "3", "4", "5"]
+    assert shop.apply() == {"completed": 1, "no_effect": 0, "refused": []}
+
+
 def test_a_long_plan_is_listed_in_full(shop):
     shop.hold_many(201)
     shop.save([row | {"verdict": "no_effect"} for row in shop.export()])
@@ -162,7 +188,7 @@ def test_a_long_plan_is_listed_in_full(shop):
     )
     first = shop.console.get(shop.upload()).text
     second = shop.console.get(html.unescape(re.search(r'rel="next" href="([^"]+)', first)[1])).text
-    assert sorted(re.findall(r">(order-\d+)<", first + second)) == sorted(keys) and 'rel="next"' not in second
+    assert sorted(re.findall(r">pay (order-\d+)<", first + second)) == sorted(keys) and 'rel="next"' not in second
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 4))])

@@ -14,8 +14,8 @@ use semel_core::{
 
 /// How long the upload of a file may take.
 const UPLOAD_TIME_MAX: Duration = Duration::from_secs(300);
-/// Fields of a form with a file.
-const UPLOAD_FIELDS_MAX: usize = 64;
+/// Fields of a form with a file. It has one for each value of the file that it asks about.
+const UPLOAD_FIELDS_MAX: usize = 4200;
 
 /// Fields by name. Of two with one name neither counts: two readers would read two forms.
 #[derive(Debug, Default)]
@@ -67,14 +67,17 @@ impl Form {
             let constraints = multer::Constraints::new().size_limit(sizes.for_field("file", FILE_BYTES_MAX as u64));
             let body = axum::body::Body::from(body).into_data_stream();
             let mut parts = multer::Multipart::with_constraints(body, boundary, constraints);
-            let mut form = Self::default();
+            let (mut form, mut room) = (Self::default(), limits::CONSOLE_FORM_BYTES_MAX);
             for _ in 0..UPLOAD_FIELDS_MAX {
                 let Some(part) = parts.next_field().await.ok()? else { return Some(form) };
                 let (name, file_name) = (part.name()?.to_owned(), part.file_name().unwrap_or_default().to_owned());
                 let bytes = part.bytes().await.ok()?;
                 if name == "file" {
-                    form.1 = Some((file_name.chars().take(100).collect(), bytes));
+                    // A browser sends the field even if no file was chosen. The copy lets go of the rest of the body.
+                    let is_chosen = !file_name.is_empty() || !bytes.is_empty();
+                    form.1 = is_chosen.then(|| (file_name.chars().take(100).collect(), Bytes::copy_from_slice(&bytes)));
                 } else {
+                    room = room.checked_sub(name.len() + bytes.len())?;
                     let value = Some(String::from_utf8_lossy(&bytes).into_owned());
                     form.0.entry(name).and_modify(|known| *known = None).or_insert(value);
                 }
@@ -90,6 +93,29 @@ impl Form {
     /// The name and content of the uploaded file.
     pub(crate) fn file(&self) -> Option<&(String, Bytes)> {
         self.1.as_ref()
+    }
+
+    /// A copy of the fields.
+    pub(crate) fn without_file(&self) -> Self {
+        self.only(|_| true)
+    }
+
+    /// A copy of some fields.
+    pub(crate) fn only(&self, is_kept: impl Fn(&str) -> bool) -> Self {
+        Self(
+            self.0
+                .iter()
+                .filter(|(name, _)| is_kept(name))
+                .map(|(name, value)| (name.clone(), value.clone()))
+                .collect(),
+            None,
+        )
+    }
+
+    /// The same with this field.
+    pub(crate) fn with(mut self, name: &str, value: &str) -> Self {
+        self.0.insert(name.to_owned(), Some(value.to_owned()));
+        self
     }
 
     /// Every field with its name.

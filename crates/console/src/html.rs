@@ -118,7 +118,7 @@ pub(super) fn titled_link(id: &RecordId, title: &str) -> Html {
     html! { div.key { a href=(address("/console/record", id)) { (title) } (principal(id)) } }
 }
 
-fn principal(id: &RecordId) -> Html {
+pub(super) fn principal(id: &RecordId) -> Html {
     let name = id.principal.as_str();
     html! { @if !name.is_empty() && !looks_hashed(name) { div.hint { "Principal: " (name) } } }
 }

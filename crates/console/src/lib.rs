@@ -9,7 +9,7 @@
 //! - A request's page: `record`, with `steps`, `content`, `history` and `actions` (its forms). What they
 //!   say of a request comes from [`semel_api::service::describe`].
 //! - Decisions: `resolve`, `bulk` and `pending` (two-person approval).
-//! - Many held records: `queue` (count and export), `upload` (dry run) and `plans`.
+//! - Many held records: `queue` (count and export), `upload` (questions about a file, and its dry run) and `plans`.
 //! - Other pages: `overview` with `traffic`, `events`, `live`, `nodes`, `tenants`.
 //!
 //! Internal to Semel: depend on the `semel` crate instead.
@@ -92,6 +92,7 @@ pub struct Console<C, O> {
     pending: Pending,
     samples: live::Samples,
     plans: plans::Plans,
+    uploads: upload::Uploads,
     large_jobs: tokio::sync::Semaphore,
     two_person: bool,
 }
@@ -120,6 +121,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
             pending: Pending::default(),
             samples: live::Samples::default(),
             plans: plans::Plans::default(),
+            uploads: upload::Uploads::default(),
             large_jobs: tokio::sync::Semaphore::new(queue::LARGE_JOBS_MAX),
             two_person,
         })
@@ -153,9 +155,11 @@ impl<C: Calls, O: Observed> Console<C, O> {
             .route("/console/overview", get(page!(overview)))
             .route("/console/queue", get(page!(list, View::Queue)))
             .route("/console/export", get(Self::export_file))
-            .route("/console/settle", get(page!(settle_form)).post(action!(dry_run)))
+            .route("/console/settle", get(handler!(shown, async |it, who, form, page| it.settle_form(who, form, page))))
+            .route("/console/settle", post(action!(dry_run)))
             .route("/console/plan", get(handler!(shown, async |it, who, form, page| it.show_plan(who, form, page))))
             .route("/console/plan", post(handler!(done, async |it, who, form| it.apply_plan(who, form))))
+            .route("/console/withdraw", post(handler!(done, async |it, who, form| it.withdraw_plan(who, form))))
             .route("/console/record", get(page!(record)))
             .route("/console/resolve", post(action!(settle)))
             .route("/console/steer", post(action!(steer)))

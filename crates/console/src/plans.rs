@@ -1,4 +1,7 @@
-//! The plans of dry runs: kept in this node's memory, shown, and applied in the background.
+//! The plans of dry runs: kept in this node's memory, and applied in the background.
+
+mod page;
+mod progress;
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,22 +15,22 @@ use semel_api::{
     settle::{Entry, Lost, Outcome, Plan, Recording},
 };
 use semel_core::{
-    id::{Operation, RecordId, Tenant, Uuid},
+    id::{Operation, Tenant, Time, Uuid},
     limits,
     refusal::{Code, Refusal},
 };
 use semel_runtime::{entropy, task::spawn};
 use tokio::time::Instant;
 
+use self::progress::{Progress, Stage};
 use super::{
     Answer, Console,
     content::HIDDEN,
     form::Form,
-    html::{hidden, operation, prose, table, titled_link},
-    page::{Page, error},
+    html::sentence,
     resolve::{planned, statement},
     session::Session,
-    to, units,
+    to,
 };
 
 /// Plans on a node, and of one tenant.
@@ -36,31 +39,34 @@ const PLANS_MAX: [usize; 2] = [16, 4];
 const KEPT: Duration = Duration::from_secs(limits::CONSOLE_PENDING_S);
 /// Verdicts in flight. They share the log's syncs.
 pub(super) const CALLS_MAX: usize = 128;
-/// Records that a list shows on one page.
-const SHOWN_MAX: usize = 200;
+
+/// An answer that a plan was made with, in words. Names are in backticks.
+pub(super) struct Input {
+    pub name: &'static str,
+    pub text: String,
+    /// Whether it shows what requests will replay.
+    pub is_content: bool,
+}
+
+/// What a plan was made from.
+pub(super) struct Origin {
+    /// The id of the file, which may be gone.
+    pub upload: String,
+    pub answers: Arc<Form>,
+    pub inputs: Vec<Input>,
+}
 
 struct Kept {
     id: String,
     tenant: Tenant,
     by: String,
-    title: String,
+    made_at: Time,
+    origin: Origin,
     plan: Plan,
     /// The same for every attempt at an entry, so that resuming changes nothing twice.
     request_ids: Vec<Uuid>,
+    used: Mutex<Instant>,
     progress: Mutex<Progress>,
-}
-
-#[derive(Clone)]
-struct Progress {
-    used: Instant,
-    is_running: bool,
-    /// The verdicts before this one have their answer. Those on lost requests come last.
-    done: usize,
-    refused: usize,
-    /// Each with its key and operation.
-    first_refusals: Vec<([Html; 2], Refusal)>,
-    /// Why it ended early.
-    stopped: Option<Refusal>,
 }
 
 /// Oldest first.
@@ -70,22 +76,43 @@ pub(super) struct Plans(Mutex<Vec<Arc<Kept>>>);
 impl Plans {
     fn current(&self) -> parking_lot::MutexGuard<'_, Vec<Arc<Kept>>> {
         let mut all = self.0.lock();
-        all.retain(|kept| {
-            let progress = kept.progress.lock();
-            progress.is_running || progress.used.elapsed() < KEPT
-        });
+        all.retain(|kept| matches!(kept.progress.lock().stage, Stage::Running) || kept.used.lock().elapsed() < KEPT);
         all
     }
 
-    /// A tenant's new plan displaces only its own oldest.
-    fn add(&self, new: Kept) -> Result<(), Refusal> {
+    /// Those of a tenant that a caller may see.
+    fn of(&self, tenant: &Tenant, caller: &Caller) -> Vec<Arc<Kept>> {
+        self.current().iter().filter(|kept| kept.tenant == *tenant && kept.is_for(caller)).cloned().collect()
+    }
+
+    fn find(&self, id: &str, caller: &Caller) -> Option<Arc<Kept>> {
+        self.current().iter().find(|kept| kept.id == id && kept.is_for(caller)).cloned()
+    }
+
+    /// A new plan displaces only one of its tenant that nobody is waiting for: one with nothing left to apply, or else
+    /// an earlier dry run of its author, unless a second person has to apply that.
+    fn add(&self, new: Kept, two_person: bool) -> Result<(), Refusal> {
         let mut all = self.current();
         let own = all.iter().filter(|kept| kept.tenant == new.tenant).count();
         if all.len() >= PLANS_MAX[0] || own >= PLANS_MAX[1] {
-            let oldest = all.iter().position(|kept| kept.tenant == new.tenant && !kept.progress.lock().is_running);
-            let full =
-                || Refusal::new(Code::RateLimited, "this node keeps too many plans; use another node or the CLI");
-            all.remove(oldest.ok_or_else(full)?);
+            let worth = |kept: &Kept| match kept.progress.lock().stage {
+                _ if kept.tenant != new.tenant => None,
+                Stage::Withdrawn { .. } => Some(0),
+                Stage::Waiting if kept.plan.verdicts() == 0 => Some(0),
+                Stage::Finished => Some(1),
+                Stage::Waiting if kept.by == new.by && !two_person => Some(2),
+                Stage::Waiting | Stage::Running | Stage::Interrupted(_) => None,
+            };
+            let least = all.iter().enumerate().filter_map(|(at, kept)| Some((worth(kept)?, at))).min();
+            let detail = if own == 0 {
+                "this node keeps too many plans; use another node or the CLI".to_owned()
+            } else {
+                format!(
+                    "there is no room for another plan, and none of the {own} open ones is dropped to make it; have one \
+                     applied or withdraw one under “Recent plans”, and repeat the dry run"
+                )
+            };
+            all.remove(least.ok_or_else(|| Refusal::new(Code::RateLimited, detail))?.1);
         }
         all.push(Arc::new(new));
         Ok(())
@@ -112,11 +139,31 @@ impl Kept {
         caller.actor(None) == self.by || caller.permit(Method::GetOutcome).is_ok()
     }
 
-    /// The key and operation of a verdict.
-    fn cells(&self, at: usize) -> [Html; 2] {
-        match self.plan.entries.get(at) {
-            Some(entry) => [link(&self.plan, &entry.id), operation(&entry.id.operation)],
-            None => lost_cells(&self.plan.lost[at - self.plan.entries.len()]),
+    /// What people call it.
+    fn name(&self) -> String {
+        format!("Plan {}", &self.id[..6])
+    }
+
+    fn inputs(&self, session: &Session) -> impl Iterator<Item = (&'static str, Html)> {
+        let shows_contents = self.shows_contents(&session.caller);
+        self.origin.inputs.iter().map(move |input| {
+            let is_shown = shows_contents || !input.is_content;
+            (
+                input.name,
+                if is_shown {
+                    sentence(&input.text)
+                } else {
+                    html! { span.hint { (HIDDEN) } }
+                },
+            )
+        })
+    }
+
+    /// Does nothing to a plan that is running or has ended.
+    fn withdraw(&self, caller: &Caller, at: Time) {
+        let mut progress = self.progress.lock();
+        if progress.is_open() {
+            progress.stage = Stage::Withdrawn { by: caller.actor(None).to_owned(), at };
         }
     }
 
@@ -127,90 +174,65 @@ impl Kept {
 
 impl<C: Calls, O: Observed> Console<C, O> {
     /// Returns the address of the plan's page.
-    pub(super) fn keep_plan(&self, session: &Session, form: &Form, plan: Plan) -> Result<String, Refusal> {
-        let progress = Progress {
-            used: Instant::now(),
-            is_running: false,
-            done: 0,
-            refused: 0,
-            first_refusals: Vec::new(),
-            stopped: None,
-        };
+    pub(super) fn keep_plan(
+        &self,
+        session: &Session,
+        form: &Form,
+        plan: Plan,
+        origin: Origin,
+    ) -> Result<String, Refusal> {
         let kept = Kept {
             id: entropy::uuid().hyphenated(),
             tenant: session.caller.tenant(Self::tenant(session, form)?.as_ref())?,
             by: session.caller.actor(None).to_owned(),
-            title: format!("{}: {}", form.file().map_or("", |(name, _)| name), form.text("evidence").trim()),
+            made_at: self.node.time(),
+            origin,
             request_ids: (0..plan.verdicts()).map(|_| entropy::uuid()).collect(),
+            used: Mutex::new(Instant::now()),
+            progress: Mutex::new(Progress::new(plan.verdicts())),
             plan,
-            progress: Mutex::new(progress),
         };
+        let corrected = form.given("withdraw").and_then(|_| self.waiting_plan(session, form.text("corrects")));
+        if let Some(corrected) = corrected {
+            corrected.withdraw(&session.caller, kept.made_at);
+        }
         let address = kept.address();
-        self.plans.add(kept).map(|()| address)
+        self.plans.add(kept, self.two_person).map(|()| address)
     }
 
     fn find_plan(&self, session: &Session, form: &Form) -> Result<Arc<Kept>, Refusal> {
-        let all = self.plans.current();
-        let found = all.iter().find(|kept| kept.id == form.text("id") && kept.is_for(&session.caller));
-        let detail =
-            "this node has no such plan; it keeps one for an hour, and not across a restart. Repeat the dry run";
-        found.cloned().ok_or_else(|| Refusal::new(Code::NotFound, detail))
+        let detail = "this node has no such plan; it keeps one for an hour, and not across a restart. If the plan was \
+                      being applied, some of its verdicts may be in effect. Upload the file again: that is safe, because \
+                      a dry run plans only the requests that are still held";
+        self.plans.find(form.text("id"), &session.caller).ok_or_else(|| Refusal::new(Code::NotFound, detail))
     }
 
-    /// The tenant's recent plans, which an operator can confirm or resume.
-    pub(super) fn plan_list(&self, session: &Session, form: &Form) -> Result<Html, Refusal> {
-        let tenant = Self::tenant(session, form)?;
-        let all = self.plans.current();
-        let own = all.iter().rev().filter(|kept| Some(&kept.tenant) == tenant.as_ref() && kept.is_for(&session.caller));
-        let row = |kept: &Arc<Kept>| {
-            let progress = kept.progress.lock();
-            [
-                html! { div.prose { a href=(kept.address()) { (kept.title) } } },
-                prose(&kept.by),
-                html! { (count(progress.done - progress.refused)) " of " (count(kept.plan.verdicts())) },
-            ]
-        };
-        let rows: Vec<_> = own.map(row).collect();
-        Ok(html! { @if !rows.is_empty() { (table(["Recent plan", "Made by", "Applied"], rows)) } })
+    /// A plan that has verdicts, and that nobody has begun to apply.
+    fn waiting_plan(&self, session: &Session, id: &str) -> Option<Arc<Kept>> {
+        let is_waiting =
+            |kept: &Arc<Kept>| matches!(kept.progress.lock().stage, Stage::Waiting) && kept.plan.verdicts() > 0;
+        self.plans.find(id, &session.caller).filter(is_waiting)
     }
 
-    pub(super) fn show_plan(&self, session: &Session, form: &Form, page: &mut Page) -> Result<(), Refusal> {
+    pub(super) fn name_if_waiting(&self, session: &Session, id: &str) -> Option<String> {
+        self.waiting_plan(session, id).map(|kept| kept.name())
+    }
+
+    /// The form from which the user has made this plan.
+    pub(super) fn answers_of(&self, session: &Session, id: &str) -> Option<Arc<Form>> {
+        let kept = self.plans.find(id, &session.caller).filter(|kept| kept.by == session.caller.actor(None))?;
+        Some(Arc::clone(&kept.origin.answers))
+    }
+
+    /// Makes sure that nobody applies a plan, or the rest of an interrupted one.
+    pub(super) fn withdraw_plan(&self, session: &Session, form: &Form) -> Answer {
         let kept = self.find_plan(session, form)?;
-        let (progress, total) = (kept.progress.lock().clone(), kept.plan.verdicts());
-        let has_begun = progress.is_running || progress.done > 0 || progress.stopped.is_some();
-        page.heading(if has_begun { "Settling from a file" } else { "Dry run" });
-        page.push(html! { p.hint.prose { (kept.title) " (" (kept.by) ")" } });
-        if progress.is_running {
-            page.refresh(1);
+        kept.withdraw(&session.caller, self.node.time());
+        if matches!(kept.progress.lock().stage, Stage::Running | Stage::Finished) {
+            let detail = "it is too late to withdraw this plan, because somebody has applied it; reload its page";
+            return Err(Refusal::new(Code::WrongState, detail));
         }
-        if has_begun {
-            page.push(report(&progress, total));
-        }
-        let shows_contents = kept.shows_contents(&session.caller);
-        page.push(summary(&kept.plan, shows_contents));
-        let [completed, no_effect, _] = kept.plan.totals().map(count);
-        page.push(html! {
-            form.inline method="post" action="/console/plan" {
-                (hidden("csrf", &session.csrf))
-                (hidden("id", &kept.id))
-                @if total == 0 {
-                    span.notice { "There is nothing to apply." }
-                } @else if progress.is_running || progress.done == total {
-                } @else if self.two_person && session.caller.actor(None) == kept.by {
-                    span.notice { "A second person must apply this plan. They find it under Settle, on this node, for an hour." }
-                } @else if has_begun {
-                    button { "Resume" }
-                } @else {
-                    button {
-                        "Apply: complete " (completed) " and free " (no_effect)
-                        @if !kept.plan.lost.is_empty() { ", and record " (count(kept.plan.lost.len())) " lost" }
-                    }
-                }
-                a href=(form.link("/console/queue", &["tenant"], &[])) { "Back to the queue" }
-            }
-        });
-        page.push(details(&kept.plan, shows_contents, form, form.number("skip")?.unwrap_or(0)));
-        Ok(())
+        Ok(to(&kept.address()))
     }
 
     /// Starts or resumes a plan.
@@ -220,40 +242,38 @@ impl<C: Calls, O: Observed> Console<C, O> {
             return Err(Refusal::new(Code::WrongState, "you cannot apply your own plan; ask a second person"));
         }
         let mut progress = kept.progress.lock();
-        if !std::mem::replace(&mut progress.is_running, true) {
-            progress.stopped = None;
+        if let Stage::Withdrawn { by, .. } = &progress.stage {
+            let detail = format!("{} has withdrawn this plan, so it can't be applied", session.people.name(by));
+            return Err(Refusal::new(Code::WrongState, detail));
+        }
+        if progress.is_open() {
+            progress.stage = Stage::Running;
             let (this, kept, caller) = (Arc::clone(self), Arc::clone(&kept), Arc::clone(&session.caller));
             // It ends with the plan, or at the first call that the node can't serve.
             spawn(async move {
-                let stopped = this.run_plan(&kept, &caller).await.err();
-                let mut progress = kept.progress.lock();
-                (progress.is_running, progress.stopped, progress.used) = (false, stopped, Instant::now());
+                let stage = this.run_plan(&kept, &caller).await.map_or_else(Stage::Interrupted, |()| Stage::Finished);
+                *kept.used.lock() = Instant::now();
+                kept.progress.lock().stage = stage;
             });
         }
         Ok(to(&kept.address()))
     }
 
     async fn run_plan(&self, kept: &Kept, caller: &Caller) -> Result<(), Refusal> {
-        let (first, total) = (kept.progress.lock().done, kept.plan.verdicts());
-        for start in (first..total).step_by(CALLS_MAX) {
-            let (caller, chunk) = (self.auth.judge_again(caller)?, start..total.min(start + CALLS_MAX));
-            let calls: Vec<_> = chunk.clone().map(|at| self.apply_verdict(kept, &caller, at)).collect();
-            let results = join_all(calls).await;
-            let mut progress = kept.progress.lock();
-            for (at, result) in chunk.zip(results) {
-                if let Err(refusal) = result {
-                    if !is_final(&refusal) {
-                        return Err(refusal);
-                    }
-                    progress.refused += 1;
-                    if progress.first_refusals.len() < SHOWN_MAX {
-                        progress.first_refusals.push((kept.cells(at), refusal));
-                    }
-                }
-                progress.done += 1;
-            }
+        let unanswered = kept.progress.lock().unanswered();
+        for places in unanswered.chunks(CALLS_MAX) {
+            let caller = self.auth.judge_again(caller)?;
+            let calls = Vec::from_iter(places.iter().map(|at| self.send_verdict(kept, &caller, *at)));
+            // Every answer counts, also one that comes after a failure.
+            join_all(calls).await.into_iter().collect::<Result<(), _>>()?;
         }
         Ok(())
+    }
+
+    async fn send_verdict(&self, kept: &Kept, caller: &Caller, at: usize) -> Result<(), Refusal> {
+        let before = kept.progress.lock().send(at);
+        let answer = self.apply_verdict(kept, caller, at).await;
+        kept.progress.lock().take(at, before, answer)
     }
 
     async fn apply_verdict(&self, kept: &Kept, caller: &Caller, at: usize) -> Result<(), Refusal> {
@@ -301,102 +321,5 @@ pub(super) fn key_request(tenant: &Tenant, lost: &Lost) -> KeyRequest {
         operations: vec![lost.operation.to_string()],
         key: lost.key.clone(),
         reason: None,
-    }
-}
-
-fn lost_cells(lost: &Lost) -> [Html; 2] {
-    [prose(lost.key.as_str()), operation(&lost.operation)]
-}
-
-fn count(number: usize) -> String {
-    units::count(number as u64)
-}
-
-fn report(progress: &Progress, total: usize) -> Html {
-    let refusals = progress
-        .first_refusals
-        .iter()
-        .map(|([key, operation], refusal)| [key.clone(), operation.clone(), error(refusal)]);
-    html! {
-        div.card.refused[progress.refused > 0 || progress.stopped.is_some()] role="status" {
-            strong {
-                @if progress.is_running { "Running. " } @else if progress.done < total { "Stopped. " } @else { "Finished. " }
-            }
-            "Applied " (count(progress.done - progress.refused)) " of " (count(total)) " verdicts."
-            @if progress.refused > 0 { " Refused, and not changed: " (count(progress.refused)) "." }
-            @if let Some(refusal) = &progress.stopped { (error(refusal)) }
-            progress value=(progress.done) max=(total) aria-hidden="true" {}
-        }
-        @if progress.refused > 0 { (table(["Key", "Operation", "Refused"], refusals)) }
-    }
-}
-
-fn link(plan: &Plan, id: &RecordId) -> Html {
-    titled_link(id, plan.title(id))
-}
-
-fn summary(plan: &Plan, shows_contents: bool) -> Html {
-    let groups = plan.groups.iter().map(|(group, counts)| {
-        let [completed, no_effect, held] = counts.map(|number| html! { (count(number)) });
-        [prose(&group.to_string()), completed, no_effect, held]
-    });
-    let kinds =
-        plan.kinds.iter().map(|(rows, kind, meaning)| [prose(kind), html! { (count(rows)) }, prose(meaning.text())]);
-    let notes = if shows_contents { plan.notes() } else { plan.general_notes() };
-    html! {
-        @if plan.problem_count > 0 {
-            div.card.refused role="alert" {
-                strong { "No key is freed until these rows are corrected (" (count(plan.problem_count)) ")" }
-                ul {
-                    @for (line, problem) in &plan.problems {
-                        li.prose { "Line " (line) ": " (if shows_contents { problem } else { HIDDEN }) }
-                    }
-                }
-            }
-        }
-        @if let Some(warning) = &plan.warning { div.card.refused role="alert" { (warning) } }
-        p id="rows" { "Rows: " strong { (count(plan.rows)) } ", of which " strong { (count(plan.unmatched)) } " match no held record." }
-        @if plan.kinds.iter().next().is_some() { div id="kinds" { (table(["Kind of row", "Rows", "Meaning"], kinds)) } }
-        @for note in notes { p { (note) } }
-        div id="totals" { (table(["Operation", "Completed", "No effect", "Stay held"], groups)) }
-    }
-}
-
-/// Every record of the plan, with what happens to it. Each list is shown from its row `skip` on.
-fn details(plan: &Plan, shows_contents: bool, form: &Form, skip: usize) -> Html {
-    let (completed, freed): (Vec<_>, Vec<_>) = plan.entries.iter().partition(|entry| entry.outcome.is_some());
-    let end = skip.saturating_add(SHOWN_MAX);
-    let longest = plan.left.values().map(Vec::len).chain([completed.len(), freed.len(), plan.lost.len()]).max();
-    let heading = |text: &str, all: usize| {
-        html! { h2 { (text) @if all > SHOWN_MAX { " (" (count(skip + 1)) " to " (count(end.min(all))) " of " (count(all)) ")" } } }
-    };
-    let replay = |entry: &&Entry| match entry.replay().filter(|_| shows_contents) {
-        Some((status, body)) => [link(plan, &entry.id), html! { (status) }, html! { code.prose { (body) } }],
-        None => [link(plan, &entry.id), html! {}, html! { span.hint { (HIDDEN) } }],
-    };
-    let named = |entry: &&Entry| [link(plan, &entry.id), operation(&entry.id.operation)];
-    html! {
-        @if plan.left.values().any(|records| records.len() > skip) { h2 { "Stay held" } }
-        @for (why, records) in plan.left.iter().filter(|(_, records)| records.len() > skip) {
-            details.card {
-                summary { strong { (count(records.len())) } ": " (why.text()) }
-                @for id in records.iter().take(end).skip(skip) { (link(plan, id)) }
-            }
-        }
-        @if completed.len() > skip {
-            (heading("Completed", completed.len()))
-            div id="completed" { (table(["Key", "Status", "Result"], completed.iter().take(end).skip(skip).map(replay))) }
-        }
-        @if plan.lost.len() > skip {
-            (heading("Lost requests", plan.lost.len()))
-            (table(["Key", "Operation"], plan.lost.iter().take(end).skip(skip).map(lost_cells)))
-        }
-        @if freed.len() > skip {
-            (heading("No effect", freed.len()))
-            div id="freed" { (table(["Key", "Operation"], freed.iter().take(end).skip(skip).map(named))) }
-        }
-        @if longest > Some(end) {
-            p { a rel="next" href=(form.link("/console/plan", &["tenant", "id"], &[("skip", &end.to_string())])) { "Next page" } }
-        }
     }
 }

@@ -341,9 +341,7 @@ fn plain_outcome(status: i32, content_type: Option<String>, body: Vec<u8>) -> Ou
 
 /// The call for one verdict of a plan.
 pub(super) fn planned(entry: &Entry, evidence: Statement, request_id: Uuid) -> ResolveRequest {
-    let verdict = entry.outcome.clone().map_or(Verdict::NoEffect, |outcome| {
-        Verdict::Completed(plain_outcome(outcome.status, outcome.content_type, outcome.body))
-    });
+    let verdict = entry.outcome.as_ref().map_or(Verdict::NoEffect, |outcome| Verdict::Completed(outcome.to_request()));
     request(&entry.id, entry.version, verdict, evidence, Some(request_id))
 }
 

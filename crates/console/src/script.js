@@ -65,28 +65,19 @@ if (main.dataset.reloadS) {
 }
 
 // Pages are not cached, so Back loads a new one. What was filled in is kept with the history entry, and comes back only
-// to the same person, for the same version of the same record. Browsers limit the size of that state.
-const KEPT_FILE_BYTES_MAX = 8 << 20;
+// to the same person, for the same version of the same record.
 for (const form of document.querySelectorAll('form.settle, form.verdict, form.steer')) {
   const about = ['tenant', 'principal', 'operation', 'key', 'version'].map(name => form.querySelector(`[type=hidden][name=${name}]`)?.value);
   const id = JSON.stringify([document.querySelector('.who').textContent, form.querySelector('button').value, form.className, about]);
-  const fields = [...form.querySelectorAll('input:not([type=hidden]), textarea, select')];
+  const fields = [...form.querySelectorAll('input:not([type=hidden], [type=file]), textarea, select')];
   const nameOf = field => (field.type === 'radio' ? `${field.name}=${field.value}` : field.name);
   const propertyOf = field => ({ radio: 'checked', checkbox: 'checked' })[field.type] ?? 'value';
   for (const field of fields) {
     const kept = history.state?.[id]?.[nameOf(field)];
-    if (kept?.bytes) {
-      const transfer = new DataTransfer();
-      transfer.items.add(new File([kept.bytes], kept.name));
-      field.files = transfer.files;
-    } else if (kept !== undefined) field[propertyOf(field)] = kept;
+    if (kept !== undefined) field[propertyOf(field)] = kept;
   }
-  // A `File` in the state would not survive a reload, and would take the other fields with it.
-  const contentOf = async file => (file?.size <= KEPT_FILE_BYTES_MAX ? { name: file.name, bytes: await file.arrayBuffer() } : undefined);
-  const keep = async () => {
-    const chosen = form.querySelector('[type=file]')?.files[0];
-    const file = chosen && await contentOf(chosen).catch(() => undefined);
-    const values = fields.map(field => [nameOf(field), field.files ? file : field[propertyOf(field)]]);
+  const keep = () => {
+    const values = fields.map(field => [nameOf(field), field[propertyOf(field)]]);
     history.replaceState({ ...history.state, [id]: Object.fromEntries(values) }, '');
   };
   for (const type of ['change', 'submit']) form.addEventListener(type, keep);
@@ -126,23 +117,3 @@ if (decisions.length) {
     sessionStorage.setItem('drafts', JSON.stringify(Object.fromEntries(others)));
   });
 }
-
-// No server can fill in a file field, so a dry run leaves its page only when it has a plan.
-document.querySelector('form.settle')?.addEventListener('submit', async event => {
-  event.preventDefault();
-  const form = event.target, button = form.querySelector('button'), problem = form.querySelector('#problem');
-  const alert = Object.assign(document.createElement('div'), { className: 'card refused', role: 'alert' });
-  problem.replaceChildren();
-  button.disabled = true;
-  try {
-    const answer = await fetch(form.action, { method: 'POST', body: new FormData(form) });
-    if (answer.redirected) return location.assign(answer.url);
-    alert.append(...new DOMParser().parseFromString(await answer.text(), 'text/html').querySelector('[role=alert]').childNodes);
-  } catch {
-    alert.append('The file was not sent. If you have changed it, choose it again. Otherwise check your connection, and try again.');
-  } finally {
-    button.disabled = false;
-  }
-  problem.append(alert);
-  alert.scrollIntoView({ block: 'nearest' });
-});

@@ -8,7 +8,7 @@ import urllib.parse
 
 from forms import FIELDS, go_back
 from kit import Node, leader_of, start_cluster, token
-from settling import apply, upload
+from settling import answer, apply, upload
 
 
 def sign_in(desk, secret):
@@ -126,8 +126,9 @@ def check_identity_provider(box, tenant):
 
     # A colleague sees the results in a plan only with `read_outcomes`.
     desk.open("settle", operation="pay")
-    fields = {"evidence": "the bank", "field": "key", "column": "key", "ran": "all", "body": "paid by {{card}}"}
-    upload(desk, box.dir / "bank.csv", "key,card\norder-1,card-4242\n", **fields)
+    upload(desk, box.dir / "bank.csv", "key,card\norder-1,card-4242\n")
+    browser.click("[name=ran]")
+    answer(desk, evidence="the bank", content_type="text/plain", body="paid by {{card}}")
     plan = browser.do("/url", method="GET")
     assert "paid by card-4242" in browser.text()
     switch_to("bob", "read_outcomes", address=plan)

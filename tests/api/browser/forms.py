@@ -9,7 +9,7 @@ import time
 import urllib.request
 
 from orders import HERE
-from settling import apply, look, upload
+from settling import answer, apply, look, upload
 
 ORDERS = 44
 #: The fields of a form, with the name of its file.
@@ -37,19 +37,22 @@ def check_providers_file(shop, path, shots, faint):
     shop.open("queue", operation="checkout")
     shop.follow("a.button[href^='/console/settle']")
     text = "order,tracking\n" + "".join(f"{number},DH{number}\n" for number in range(5000, 5040))
-    fields = {"evidence": "the carrier", "field": "label", "label_name": "order", "column": "order"}
-    upload(shop, path, text, **fields, body='"{{tracking}}"')
-    assert "say which rows took effect" in browser.text("[role=alert]")
+    upload(shop, path, text)
+    assert "has the label order of step ship of checkout" in browser.text("#match") and not shop.texts("[name=status]")
+    questions, fields = browser.do("/url", method="GET"), {"evidence": "the carrier", "body": '"{{tracking}}"'}
+    answer(shop, **fields)
+    assert "which values mean that a row took effect" in browser.text("[role=alert]")
     look(shop, shots, "settle-error", faint)
-    browser.type("[name=ran]", "all")
+    browser.go(questions)
+    browser.click("[name=ran]")
     typed = browser.script(FIELDS, "form.settle")
-    assert typed.items() >= {**fields, "file": path.name, "operation": "checkout", "step": "ship"}.items(), typed
+    assert typed.items() >= {**fields, "operation": "checkout"}.items(), typed
     shop.follow("form.settle button")
     go_back(shop, "form.settle")
     assert browser.script(FIELDS, "form.settle") == typed
     shop.follow("form.settle button")
     assert shop.texts("#completed code") == [f'"DH{number}"' for number in range(5000, 5040)], browser.text()
-    assert shop.texts("#completed a")[0] == "ship of order=5000 (cart-5000)"
+    assert shop.texts("#completed a")[0] == "step ship of checkout order=5000 (cart-5000)"
     apply(shop, 40)
 
 
@@ -66,7 +69,8 @@ def check_own_export(shop, path):
     writer.writeheader()
     writer.writerows(rows)
     shop.follow("a.button[href^='/console/settle']")
-    upload(shop, path, text.getvalue(), evidence="a call to the carrier")
+    upload(shop, path, text.getvalue())
+    answer(shop, evidence="a call to the carrier")
     apply(shop, 2)
 
 

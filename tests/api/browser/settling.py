@@ -77,24 +77,40 @@ def check_overview(bank, count, shots, faint):
     return rows
 
 
-def upload(bank, path, text, **fields):
-    path.write_text(text)
+def upload(bank, path, text, encoding="utf-8"):
+    path.write_text(text, encoding=encoding)
     bank.browser.type("[name=file]", str(path))
+    bank.follow("form.settle button")
+
+
+def mean(bank, column, meanings):
+    """Says what values of a column mean."""
+    section = f".values[data-column='{column}']"
+    if not bank.texts(f"{section}[open]"):
+        bank.browser.click(f"{section} summary")
+    for value, meaning in meanings.items():
+        bank.browser.click(f"{section} [data-value='{value}'] [value={meaning}]")
+
+
+def answer(bank, **fields):
+    """Fills in the questions about the file, and sends them."""
     for name, value in fields.items():
         bank.browser.script(
             "document.querySelector(`form.settle [name=${arguments[0]}]`).value = arguments[1]", name, value
         )
-    # An error leaves the browser on the form's page.
-    bank.browser.script("document.querySelector('#problem').replaceChildren()")
-    bank.browser.click("form.settle button")
-    answered = "return document.readyState === 'complete' && !document.querySelector('#problem:empty')"
-    bank.until("dry run", lambda: bank.browser.script(answered))
+    bank.follow("form.settle button")
 
 
 def apply(bank, verdicts):
-    bank.follow("main form button")
-    bank.until("finished plan", lambda: "Finished" in bank.browser.text("[role=status]"), 600)
-    assert f"Applied {verdicts:,} of {verdicts:,}" in bank.browser.text(), bank.browser.text()
+    bank.follow("#apply")
+
+    def has_ended():
+        # Without scripts, the page doesn't reload itself.
+        bank.browser.do("/refresh")
+        return "Running" not in bank.browser.text("[role=status]")
+
+    bank.until("the end of the plan", has_ended, 600)
+    assert f"Finished. Applied {verdicts:,} of {verdicts:,}" in bank.browser.text(), bank.browser.text()
 
 
 def check(bank, count, directory, shots, faint):
@@ -107,27 +123,33 @@ def check(bank, count, directory, shots, faint):
 
     bank.follow("a.button[href^='/console/settle']")
     text = f"downstream_key,version,verdict\n{exported[0]['downstream_key']},{exported[0]['version']},completed\n"
-    upload(bank, path, text, evidence="the ledger", status="200", body="done")
+    upload(bank, path, text)
+    answer(bank, evidence="the ledger", content_type="text/plain", body="done")
     apply(bank, 1)
     assert bank.claim(exported[0]["key"])["answer"] == "completed"
 
     bank.open("settle", operation=CHARGES, since="2020-01-01T00:00")
     look(bank, shots, "settle", faint)
     text = f"id,reference\npo_1,{charges[0]}\npo_2,{charges[1]}\npo_3,somebody else's\n"
-    fields = {"evidence": "<b>the bank</b>", "column": "reference", "status": "201", "body": '{"id":"{{id}}"}'}
-    fields |= {"ran": "all", "ignore": "id=po_3"}
-    fields["as_of"] = as_of.strftime("%Y-%m-%dT%H:%M:%S")
+    upload(bank, path, text)
+    look(bank, shots, "settle-questions", faint)
+    browser.click("[name=ran]")
+    mean(bank, "id", {"po_3": "ignored"})
     browser.click("[name=rest]")
-    upload(bank, path, text, **fields, rows="4")
+    fields = {"evidence": "<b>the bank</b>", "status": "201", "body": '{"id":"{{id}}"}'}
+    answer(bank, **fields, as_of=as_of.strftime("%Y-%m-%dT%H:%M:%S"), rows="4")
     assert "has 3 rows" in browser.text("[role=alert]")
-    # The form has kept what was typed.
+    # Another file gets the same answers.
+    browser.click("details:has([name=file]) summary")
     upload(bank, path, text + "po_4,1.2E+17\n")
-    assert "Line 5: `1.2E+17`" in browser.text("[role=alert]") and "free 0" in browser.text("main form button")
+    assert "Line 5: 1.2E+17" in browser.text("[role=alert]") and "free 0" in browser.text("#apply")
     look(bank, shots, "plan-problem", faint)
 
-    bank.open("settle", operation=CHARGES, since="2020-01-01T00:00")
-    browser.click("[name=rest]")
-    upload(bank, path, text, **fields, rows="3")
+    bank.follow("#correct")
+    browser.click("details:has([name=file]) summary")
+    path.write_text(text)
+    browser.type("[name=file]", str(path))
+    answer(bank, rows="3")
     assert "<b>the bank</b>" in browser.text() and '{"id":"po_2"}' in browser.text()
     assert bank.texts("#rows strong") == ["3", "1"]
     assert bank.texts("#totals td")[1:] == ["2", f"{len(charges) - 3:,}", "0"]

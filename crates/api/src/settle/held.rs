@@ -20,6 +20,7 @@ use crate::service::{
     command::terms::{AUTOMATIC_LABELS, STEP_ID_LABEL, downstream_uuid},
     held::{freeing::Freeing, triage::Action},
     identity::users::is_form_of,
+    reconcile::outcome::Reader,
 };
 
 /// The step count of an item, whose step may have any number of them.
@@ -172,6 +173,17 @@ impl Held {
         self.step_count == Some(ITEM_COUNT)
     }
 
+    /// Only a record whose result a durable function reads can be declined.
+    pub(super) fn is_durable(&self) -> bool {
+        self.actions.contains(&Action::Declined)
+    }
+
+    /// Who will read its outcome.
+    pub(super) fn reader(&self) -> Reader {
+        let method = self.labels.get("method").map(String::as_str);
+        Reader::named(self.id.operation.as_str(), method, self.step_count.is_some() || self.is_durable())
+    }
+
     /// S14: why it takes no verdict from a file now.
     pub(super) fn obstacle(&self) -> Option<Left> {
         let why = if self.has_steps { Left::Steps } else { Left::NotOffered };
@@ -212,13 +224,18 @@ impl Held {
         downstream_uuid(&self.downstream_key)
     }
 
-    /// What people know it by: a step's name, the application's labels and its request's key.
+    /// What people know it by, as on its page: "step `ship` of checkout order=1102 (cart-7)".
     pub(super) fn title(&self) -> String {
-        let own = self.labels.iter().filter(|(name, _)| !AUTOMATIC_LABELS.contains(&name.as_str()));
-        let labels: Vec<_> = own.map(|(name, value)| format!("{name}={value}")).collect();
-        let key = &self.request.as_ref().unwrap_or(&self.id).key;
-        let request = if labels.is_empty() { key.to_string() } else { format!("{} ({key})", labels.join(" ")) };
-        self.step_name().map_or_else(|| request.clone(), |step| format!("{step} of {request}"))
+        let id = self.labels.get(STEP_ID_LABEL).filter(|_| self.has_id && self.request.is_some());
+        let is_shown = |name: &str| !AUTOMATIC_LABELS.contains(&name) && (id.is_none() || name != STEP_ID_LABEL);
+        let labels = self.labels.iter().filter(|(name, _)| is_shown(name));
+        let labels = Vec::from_iter(labels.map(|(name, value)| format!("{name}={value}"))).join(" ");
+        let RecordId { operation, key, .. } = self.request.as_ref().unwrap_or(&self.id);
+        let request =
+            if labels.is_empty() { format!("{operation} {key}") } else { format!("{operation} {labels} ({key})") };
+        let Some(step) = self.step_name() else { return request };
+        let (kind, id) = (if self.is_item() { "item" } else { "step" }, id.map(|id| format!("/{id}")));
+        format!("{kind} `{step}{}` of {request}", id.unwrap_or_default())
     }
 
     /// The record in a message.

@@ -8,7 +8,7 @@ use std::{
 };
 
 use super::{
-    Error, Options, cell, fail,
+    Error, Options, Question, Wording, cell, fail,
     table::{Row, Table},
 };
 
@@ -21,6 +21,21 @@ const VALUES_SHOWN_MAX: usize = 8;
 /// The user's statement of which rows took effect: `all`, or `COLUMN=VALUE,VALUE`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ran(Option<(String, String)>);
+
+impl Ran {
+    /// Every row took effect.
+    pub const ALL: Self = Self(None);
+
+    /// The rows with one of these values in this column took effect.
+    pub fn of<'a>(column: &str, values: impl IntoIterator<Item = &'a str>) -> Self {
+        Self(Some(rows_with(column, values)))
+    }
+}
+
+/// A column with some of its values, as [`Options::ignore`] takes them. A value may contain commas.
+pub fn rows_with<'a>(column: &str, values: impl IntoIterator<Item = &'a str>) -> (String, String) {
+    (column.to_owned(), Vec::from_iter(values.into_iter().map(|value| value.replace(',', " "))).join(","))
+}
 
 impl FromStr for Ran {
     type Err = Error;
@@ -120,6 +135,9 @@ pub(super) struct Kinds {
 
 impl Kinds {
     pub(super) fn read(table: &Table, matched: usize, options: &Options) -> Result<Self, Error> {
+        if options.ran.is_empty() && options.wording == Wording::Form {
+            return fail("say which values mean that a row took effect, or that every row did");
+        }
         if options.ran.is_empty() {
             let columns = describe(table, &Vec::from_iter(&table.rows), |column| column != matched);
             return fail(format!(
@@ -131,7 +149,9 @@ impl Kinds {
         let ignored = values(table, options.ignore.iter())?;
         for (column, successes) in &ran {
             if let Some(value) = ignored.get(column).and_then(|ignored| ignored.intersection(successes).next()) {
-                return fail(format!("{} is in both --ran and --ignore; remove it from one", cell::quoted(value)));
+                let both =
+                    options.wording.pick("is in both --ran and --ignore; remove it from one", "has two meanings");
+                return fail(format!("{} {both}", cell::quoted(value)));
             }
         }
         Ok(Self { ran, ignored })
@@ -158,19 +178,26 @@ impl Kinds {
     }
 
     /// What to do about a row that names no request.
-    pub(super) fn advice(&self, table: &Table, row: &Row) -> String {
+    pub(super) fn advice(&self, table: &Table, row: &Row, wording: Wording) -> String {
         let column = self.ran.keys().find(|column| !has(&self.ran, row, **column));
+        if wording == Wording::Form {
+            let rows = column.map_or("them".to_owned(), |column| table.pair(row, *column));
+            return format!("if such rows are never your requests, {}", wording.ignore(&rows));
+        }
         let pair = column.map_or("COLUMN=VALUE".to_owned(), |column| table.pair(row, *column).replace(',', " "));
         format!("if such rows are never your requests, add --ignore '{}'", pair.replace('\'', r"'\''"))
     }
 
     /// Shows what the rows that count as a success have in the columns that the user has said nothing about.
-    pub(super) fn other_columns(&self, table: &Table, matched: usize, rows: &[&Row]) -> Vec<String> {
+    pub(super) fn other_columns(&self, table: &Table, matched: usize, rows: &[&Row], wording: Wording) -> Vec<String> {
         let mut notes = describe(table, rows, |column| column != matched && !self.ran.contains_key(&column));
         if !notes.is_empty() {
-            let advice = "Check the other columns of the rows that complete a request. If a value marks a failure or a \
-                          reversal, add --ran with that column's good values.";
-            notes.insert(0, advice.to_owned());
+            let cure = wording.pick(
+                "add --ran with that column's good values.".to_owned(),
+                format!("say so under {}", wording.name(Question::Ran)),
+            );
+            let advice = "Check the other columns of the rows that complete a request.";
+            notes.insert(0, format!("{advice} If a value marks a failure or a reversal, {cure}"));
         }
         notes
     }

@@ -1,5 +1,7 @@
 //! The reasons for which a plan leaves a record held.
 
+use super::Wording;
+
 /// Why a selected record stays held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Left {
@@ -49,8 +51,20 @@ pub enum Left {
 
 impl Left {
     /// The reason, and what to do.
-    pub fn text(self) -> &'static str {
+    pub fn text(self, wording: Wording) -> &'static str {
         match self {
+            Self::Reversed if wording == Wording::Form => {
+                "it ran, but may have been reversed; check it and give it a verdict, or have a value that changes \
+                 nothing ignored"
+            }
+            Self::Steps if wording == Wording::Form => {
+                "it is a request with steps, which come first; choose the step that the file is about, or give them \
+                 verdicts in an export of the queue"
+            }
+            Self::SharedStep if wording == Wording::Form => {
+                "requests of several operations have a step of this name, and the file may be about only one; give \
+                 both “Operation” and “Step”"
+            }
             Self::Problem => "its row has a problem",
             Self::Stopped => "no key is freed while a row has a problem",
             Self::NoVerdict => "the file has no verdict for it",

@@ -9,7 +9,7 @@ use semel_core::{
 };
 
 use super::{
-    Error, Held, RECORDS_MAX, Source,
+    Error, Held, Question, RECORDS_MAX, Source, Wording,
     cell::quoted,
     held::kind_of,
     matching::Problems,
@@ -44,16 +44,17 @@ impl Quarantine {
     }
 
     /// None if a file that starts at `since` covers the start of the gap.
-    pub(super) fn warning(self, since: Option<Time>) -> Option<String> {
+    pub(super) fn warning(self, since: Option<Time>, wording: Wording) -> Option<String> {
+        let name = wording.name(Question::Since);
         let (since, gap) = match (since, self.gap_start) {
             (Some(since), Some(gap)) if since <= gap => return None,
             (since, gap) => (since.map(Time::text), gap.map(Time::text)),
         };
         let uncovered =
-            since.map_or("the file's start, which --since does not give,".to_owned(), |at| format!("--since ({at})"));
+            since.map_or(format!("the file's start, which {name} does not give,"), |at| format!("{name} ({at})"));
         let advice = gap.map_or(
             ", unless you know that the file starts before the restored backup's last write".to_owned(),
-            |at| format!("; first settle an export that starts with the gap, with --since {at}"),
+            |at| format!("; first settle an export that starts with the gap, with {name} {at}"),
         );
         Some(format!(
             "Lost requests before {uncovered} are not covered. Do not end the quarantine on this evidence{advice}."
@@ -160,11 +161,12 @@ pub struct Unknown {
 }
 
 impl Unknown {
-    pub(super) fn notes(&self) -> impl Iterator<Item = String> {
+    pub(super) fn notes(&self, wording: Wording) -> impl Iterator<Item = String> {
+        let [operation, principal] = [Question::Operation, Question::Principal].map(|it| wording.name(it));
         let at_most = if self.is_upper_bound { "at most " } else { "" };
-        let ways: Vec<String> = self.requests.iter().map(way_to_name).collect();
+        let ways: Vec<String> = self.requests.iter().map(|request| way_to_name(request, &operation)).collect();
         let advice = if ways.is_empty() {
-            "match by key, with the requests' --operation or a column `operation`".to_owned()
+            format!("match by key, with the requests' {operation} or a column `operation`")
         } else {
             let rows = if ways.len() > 1 { ", each time with only that operation's rows" } else { "" };
             format!(
@@ -174,7 +176,7 @@ impl Unknown {
         };
         let unnamed = format!(
             "Rows that ran and are unknown to the cluster: {at_most}{}. They may be requests that the restore has lost, \
-             and ending the quarantine lets their retries run again. To record them, {advice}. Give --principal or a \
+             and ending the quarantine lets their retries run again. To record them, {advice}. Give {principal} or a \
              column `principal` if their keys have one. Otherwise keep the quarantine until nobody retries them.",
             self.unnamed
         );
@@ -198,12 +200,12 @@ fn has_id(operation: &Operation) -> bool {
 }
 
 /// How a dry run is told the operation of requests like this one.
-fn way_to_name(operation: &Operation) -> String {
+fn way_to_name(operation: &Operation, option: &str) -> String {
     let word = format!("'{}'", operation.as_str().replace('\'', r"'\''"));
     if has_id(operation) {
-        format!("each row's own operation, such as {word}, in a column `operation` and no --operation")
+        format!("each row's own operation, such as {word}, in a column `operation` and no {option}")
     } else {
-        format!("--operation {word}")
+        format!("{option} {word}")
     }
 }
 
@@ -368,10 +370,11 @@ impl Search {
         };
         let principal = source.principal_of(row).unwrap_or_default();
         if principal.is_empty() && source.options.principal.is_none() && !sample.has_guests() && !sample.has_step {
-            return Err(problem(
+            return Err(problem(&format!(
                 "its principal is empty, but no guest's key of its operation was found; fill in the cell, or record the \
-                 guests' rows first, by repeating the dry run with --principal ''",
-            ));
+                 guests' rows first, by repeating the dry run with {}",
+                source.options.wording.pick("--principal ''", "“Only guests”")
+            )));
         }
         let lost = |operation| Lost {
             tenant: self.tenant.clone(),
@@ -454,7 +457,8 @@ impl Search {
                 Ok(Recording::Refused(why)) if state == Some(KeyState::NotStarted) => problem(why),
                 Ok(_) => Ok(None),
                 Err(detail) if source.operation.is_none() && self.sample(source, at).records == 0 => {
-                    problem(&format!("{detail}. Without --operation, a column `operation` can give each row its own"))
+                    let option = source.options.wording.name(Question::Operation);
+                    problem(&format!("{detail}. Without {option}, a column `operation` can give each row its own"))
                 }
                 Err(detail) => problem(&detail),
             };
@@ -478,13 +482,15 @@ impl Search {
 
     /// Makes a problem of each row that ran and has no record (S15).
     pub(super) fn report_unmatched(&self, source: &Source, problems: &mut Problems) {
+        let wording = source.options.wording;
         let scope = if self.pages == PAGES_MAX { " among those that could be searched" } else { "" };
         for (at, _) in self.rows.iter().filter(|(_, claim)| **claim == Claim::Completed) {
             let row = &source.table.rows[*at];
             let text = format!(
                 "{} ran and matches no record{scope}, so it may be a held request whose name was changed; correct the \
-                 row, or if it is none of them, exclude it with --ignore COLUMN=VALUE",
-                quoted(row.value(Some(source.column)))
+                 row, or if it is none of them, {}",
+                quoted(row.value(Some(source.column))),
+                wording.pick("exclude it with --ignore COLUMN=VALUE".to_owned(), wording.ignore("it"))
             );
             problems.add_once(row.line, Error(text));
         }

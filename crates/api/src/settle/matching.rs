@@ -139,7 +139,7 @@ impl Source {
     }
 }
 
-fn downstream_names(record: &Held) -> [String; 3] {
+pub(super) fn downstream_names(record: &Held) -> [String; 3] {
     let uuid = record.downstream_uuid();
     [record.downstream_key.clone(), uuid.replace('-', ""), uuid]
 }
@@ -285,7 +285,7 @@ impl<'a> Matcher<'a> {
                 "column {} is empty, so the row could be about any request; {}",
                 source.table.heading(source.column),
                 if is_export {
-                    source.kinds.advice(&source.table, row)
+                    source.kinds.advice(&source.table, row, source.options.wording)
                 } else {
                     "fill it in or delete the row".to_owned()
                 }

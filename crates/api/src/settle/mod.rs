@@ -2,7 +2,7 @@
 //!
 //! A caller lists the [`Held`] records, reads the file into a [`Source`], and makes a [`Draft`], which may ask for
 //! more records and keys. The resulting [`Plan`] is shown, and later applied as ordinary `Resolve` calls, and a
-//! [`Recording`] for each lost request.
+//! [`Recording`] for each lost request. The console first takes a [`Survey`] of the file, to offer its columns and values.
 //!
 //! A wrong "did not happen" runs a request twice, so whatever is uncertain stays held:
 //!
@@ -34,22 +34,26 @@ mod matching;
 mod mentions;
 mod outcome;
 mod plan;
+mod question;
 mod reversal;
 mod shape;
 mod source;
+mod survey;
 mod table;
 #[cfg(test)]
 mod tests;
 
 pub use export::export;
 pub use held::{Group, Held, Selection, parse_time, to_settle};
-pub use kinds::{Counts, Meaning, Ran};
+pub use kinds::{Counts, Meaning, Ran, rows_with};
 pub use left::Left;
 pub use lost::{Lost, Quarantine, Recording, Status, Unknown};
 pub use outcome::Outcome;
-pub use plan::{Draft, Entry, Page, Plan};
+pub use plan::{Draft, Entry, Page, Plan, Subject};
+pub use question::{Mistakes, Question, Wording};
 use semel_core::refusal::Refusal;
 pub use source::{Matching, Options, Source};
+pub use survey::{Column, Fit, Needs, Survey};
 
 /// Largest file, bytes.
 pub const FILE_BYTES_MAX: usize = 64 << 20;

@@ -8,7 +8,13 @@ use super::{
     Error, cell,
     table::{Row, Table},
 };
-use crate::{rpc::request::content_type, service::request::Headers};
+use crate::{
+    rpc::request::content_type,
+    service::{
+        reconcile::outcome::Reader,
+        request::{self, Headers, Payload},
+    },
+};
 
 /// An outcome, or a template of one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,6 +38,33 @@ impl Outcome {
         Ok(())
     }
 
+    /// Finds the mistakes that a template has with any row.
+    ///
+    /// # Errors
+    /// If it is not JSON although it is meant to be, or this reader could not use it.
+    pub fn check_template(&self, reader: Reader) -> Result<(), Error> {
+        self.with(|_| Ok("1".to_owned()))?.check_for(reader)
+    }
+
+    /// Makes the check that the service makes when the verdict arrives.
+    pub(super) fn check_for(&self, reader: Reader) -> Result<(), Error> {
+        reader.check(&self.to_request()).map_err(|refusal| Error(refusal.detail.into_owned()))
+    }
+
+    /// The outcome of a plan's entry, as `Resolve` takes it.
+    ///
+    /// # Panics
+    /// For a template whose headers no dry run has checked.
+    pub fn to_request(&self) -> request::Outcome {
+        request::Outcome {
+            status: self.status,
+            headers: Headers::parse(self.headers.clone()).expect("the dry run has checked them"),
+            content_type: self.content_type.clone(),
+            body: Payload(self.body.clone().into()),
+            valid_until: None,
+        }
+    }
+
     pub(super) fn filled(&self, table: &Table, row: &Row) -> Result<Self, Error> {
         let value = |name: &str| {
             let value = row.value(Some(table.required_column(name)?));
@@ -41,19 +74,18 @@ impl Outcome {
                 None => Ok(value.to_owned()),
             }
         };
+        self.with(value)
+    }
+
+    fn with(&self, value: impl Fn(&str) -> Result<String, Error>) -> Result<Self, Error> {
         let mut outcome = self.clone();
         for header in outcome.headers.values_mut() {
-            *header = substitute(header, value)?;
+            *header = substitute(header, &value)?;
         }
         if let Ok(body) = str::from_utf8(&self.body) {
             outcome.body = substitute(body, |name| Ok(self.escape(&value(name)?)))?.into_bytes();
         }
         outcome.checked()
-    }
-
-    /// Whether the store takes it as the result of a step, which is JSON unless it is empty or has another type.
-    pub(super) fn suits_step(&self) -> bool {
-        self.body.is_empty() || self.content_type.is_some() && !self.has_type("json") || Json::parse(&self.body).is_ok()
     }
 
     fn has_type(&self, word: &str) -> bool {

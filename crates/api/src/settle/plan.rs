@@ -8,7 +8,8 @@ use semel_core::{
 };
 
 use super::{
-    Counts, Error, Group, Held, Left, Lost, Outcome, Quarantine, Source, Status, Unknown, fail,
+    Counts, Error, Group, Held, Left, Lost, Mistakes, Outcome, Quarantine, Question, Source, Status, Unknown, Wording,
+    fail,
     held::passive,
     lost::Search,
     matching::{self, Finding, Matches},
@@ -54,6 +55,17 @@ impl Entry {
     }
 }
 
+/// A selected record as the dry run saw it.
+#[derive(Clone, Debug)]
+pub struct Subject {
+    /// What people know it by, such as its step and its order number. Names are in backticks.
+    pub title: String,
+    /// Its version.
+    pub version: Position,
+    /// Whether it is an item of `steps.each`, of which a call may have thousands.
+    pub is_item: bool,
+}
+
 /// The result of a dry run.
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
@@ -72,10 +84,11 @@ pub struct Plan {
     /// What its rows mean.
     pub kinds: Counts,
     /// Why the first records are [`Left::Reversed`] or [`Left::Mentioned`].
-    suspicions: Vec<String>,
+    pub suspicions: Vec<String>,
     /// The values that `--ran` says nothing about, in the rows that complete a request.
-    other_columns: Vec<String>,
-    titles: HashMap<RecordId, String>,
+    pub other_columns: Vec<String>,
+    subjects: HashMap<RecordId, Subject>,
+    wording: Wording,
     /// The rows that name no held record.
     pub unmatched: usize,
     /// From when on a file would be late enough for every record that is [`Left::TooEarly`].
@@ -102,7 +115,8 @@ impl Plan {
     pub fn general_notes(&self) -> Vec<String> {
         let start = self.start_by.map(|at| {
             format!(
-                "The export and --since must start no later than {}, when a missing request may first have been sent.",
+                "The export{} must start no later than {}, when a missing request may first have been sent.",
+                self.wording.pick(" and --since", ""),
                 at.text()
             )
         });
@@ -118,15 +132,25 @@ impl Plan {
             )
         });
         let gap = self.quarantine.map(Quarantine::note);
-        let none = (self.titles.is_empty() && self.lost.is_empty())
+        let none = (self.subjects.is_empty() && self.lost.is_empty())
             .then(|| "No held record is selected; check the filters.".to_owned());
         let period = [none, start, end, gap].into_iter().flatten();
-        period.chain(self.unknown.notes()).chain(lost).collect()
+        period.chain(self.unknown.notes(self.wording)).chain(lost).collect()
     }
 
-    /// What people know a selected record by, such as its order number.
-    pub fn title(&self, id: &RecordId) -> &str {
-        self.titles.get(id).map_or("", String::as_str)
+    /// A record of [`Plan::entries`] or [`Plan::left`].
+    ///
+    /// # Panics
+    /// For any other record.
+    pub fn subject(&self, id: &RecordId) -> &Subject {
+        &self.subjects[id]
+    }
+
+    /// What the plan does, in a sentence.
+    pub fn headline(&self) -> String {
+        let [completed, no_effect, held] = self.totals();
+        let lost = if self.lost.is_empty() { String::new() } else { format!(", {} recorded as lost", self.lost.len()) };
+        format!("{completed} completed, {no_effect} freed to run again{lost}, {held} left held")
     }
 
     /// How many verdicts there are, with those on lost requests.
@@ -185,8 +209,8 @@ impl Draft {
     ///
     /// # Errors
     /// If another column fits better than the matched one.
-    pub fn new(source: Source, records: Vec<Held>, quarantine: Option<Quarantine>) -> Result<Self, Error> {
-        let mut matches = matching::find(&source, &records)?;
+    pub fn new(source: Source, records: Vec<Held>, quarantine: Option<Quarantine>) -> Result<Self, Mistakes> {
+        let mut matches = matching::find(&source, &records).map_err(|error| error.about(Question::Match))?;
         let search = Search::new(&source, &records, std::mem::take(&mut matches.without_record), quarantine.is_some());
         let selection = &source.options.selection;
         let listed =
@@ -267,7 +291,8 @@ impl Draft {
 
     /// # Errors
     /// If nothing matches, or something is missing that verdicts depend on.
-    pub fn plan(mut self) -> Result<Plan, Error> {
+    pub fn plan(mut self) -> Result<Plan, Mistakes> {
+        let wording = self.source.options.wording;
         let mut problems = std::mem::take(&mut self.matches.problems);
         let mut search = std::mem::take(&mut self.search);
         let mut planner = Planner::new(&self);
@@ -275,7 +300,8 @@ impl Draft {
         let is_selected = |record: &Held| self.source.options.selection.includes(record);
         let is_passive = passive(self.records.iter().filter(|record| is_selected(record)));
         let mentions = match self.source.options.frees_rest {
-            true => mentions::find(&self.source, &self.records, &search.with_record)?,
+            true => mentions::find(&self.source, &self.records, &search.with_record)
+                .map_err(|error| error.about(Question::Match))?,
             false => vec![None; self.records.len()],
         };
         for ((record, finding), mentioned_at) in self.records.iter().zip(&self.matches.findings).zip(mentions) {
@@ -300,13 +326,14 @@ impl Draft {
         let (lost, unknown) = search.finish(&self.source, !self.covered.is_empty());
         let is_useless = unmatched == rows && self.covered.is_empty() && lost.is_empty();
         if is_useless && !decisions.is_empty() && problems.count == 0 {
-            let notes = unknown.notes().chain(self.quarantine.map(Quarantine::note));
+            let notes = unknown.notes(wording).chain(self.quarantine.map(Quarantine::note));
             let note: String = notes.map(|note| format!(". {}", note.trim_end_matches('.'))).collect();
-            return fail(format!(
+            let error = Error(format!(
                 "none of the {rows} rows names a selected record in column {}; check the file, the column and the \
                  filters. If none of these requests ran, export them and fill in their verdicts{note}",
                 self.source.table.heading(self.source.column)
             ));
+            return Err(error.about(Question::Match));
         }
         problems.first.sort();
         let mut plan = Plan {
@@ -316,20 +343,27 @@ impl Draft {
             unmatched,
             kinds: self.matches.kinds.clone(),
             suspicions: planner.suspicions,
-            other_columns: self.source.kinds.other_columns(&self.source.table, self.source.column, &planner.successes),
+            other_columns: self.source.kinds.other_columns(
+                &self.source.table,
+                self.source.column,
+                &planner.successes,
+                wording,
+            ),
+            wording,
             conclusive_at: planner.conclusive_at,
             start_by: planner.start_by,
             lost,
             unknown,
             quarantine: self.quarantine,
-            warning: self.quarantine.and_then(|it| it.warning(self.source.options.selection.since)),
+            warning: self.quarantine.and_then(|it| it.warning(self.source.options.selection.since, wording)),
             ..Plan::default()
         };
         // S14: the verdicts of a plan arrive in any order, and one on a request changes what its steps take.
         let decided = decisions.iter().filter(|(_, decision)| matches!(decision, Decision::Verdict(_)));
         let with_step_verdict: HashSet<_> = decided.filter_map(|(step, _)| step.request.as_ref()).collect();
         for (record, decision) in decisions {
-            plan.titles.insert(record.id.clone(), record.title());
+            let subject = Subject { title: record.title(), version: record.version, is_item: record.is_item() };
+            plan.subjects.insert(record.id.clone(), subject);
             let counts = plan.groups.entry(record.file_group()).or_default();
             let why = match decision {
                 Decision::Verdict(_) if record.is_reserved => Left::Reserved,
@@ -396,22 +430,26 @@ impl<'a> Planner<'a> {
     }
 
     /// Fails for what no change to a row can correct.
-    fn check(&self) -> Result<(), Error> {
+    fn check(&self) -> Result<(), Mistakes> {
+        let (wording, mut mistakes) = (self.draft.source.options.wording, Mistakes::default());
         if self.lacks_outcome {
-            return fail(
-                "the file lists held requests, and their retries need an answer; give the outcome to replay (--completed)",
-            );
+            let cure = wording.pick("give the outcome to replay (--completed)", "enter it here");
+            let text = format!("the file lists held requests, and their retries need an answer; {cure}");
+            mistakes.add(Question::Outcome, text);
         }
         if let (Some(one), Some(other)) = (self.templated.first(), self.templated.iter().nth(1)) {
-            return fail(format!(
+            let text = format!(
                 "requests of {one} and of {other} completed, and one outcome can't answer both; settle one operation \
-                 at a time (--operation)"
-            ));
+                 at a time{}",
+                wording.pick(" (--operation)", "")
+            );
+            mistakes.add(Question::Operation, text);
         }
         if self.outcome_bytes > OUTCOMES_BYTES_MAX {
-            return fail(format!("the outcomes exceed {} MiB; select fewer records", OUTCOMES_BYTES_MAX >> 20));
+            let text = format!("the outcomes exceed {} MiB; select fewer records", OUTCOMES_BYTES_MAX >> 20);
+            mistakes.add(Question::Outcome, text);
         }
-        Ok(())
+        mistakes.check()
     }
 
     /// `mentioned_at` is a line that may name the record (S13). An error names the line of an unusable row.
@@ -476,7 +514,8 @@ impl<'a> Planner<'a> {
                 (Some((_, Decision::Left(_))), Decision::Left(_))
                 | (Some((_, Decision::Lost(_))), Decision::Lost(_)) => {}
                 (Some((other, _)), _) => {
-                    let advice = if is_export { "check that it ran only once, and --ignore one" } else { "delete one" };
+                    let once = format!("check that it ran only once, and {}", source.options.wording.ignore("one"));
+                    let advice = if is_export { &once } else { "delete one" };
                     let text = format!("line {other} gives {} another verdict or outcome; {advice}", record.name());
                     return Err((line, Error(text)));
                 }
@@ -520,15 +559,14 @@ impl<'a> Planner<'a> {
             return Ok(Decision::Left(Left::TooEarly));
         }
         self.lacks_outcome |= is_export && source.options.outcome.is_none() && !record.is_item();
-        let is_step = record.step_count.is_some();
         let (outcome, is_templated) = source.outcome(row, record)?;
-        // Only a record whose result a durable function reads can be declined.
-        let is_durable = record.actions.contains(&Action::Declined);
-        if is_durable && Json::parse(&outcome.body).is_err() || is_step && !outcome.suits_step() {
+        // The store also takes an empty body from a step, but a durable function would get no value.
+        if record.is_durable() && Json::parse(&outcome.body).is_err() {
             return fail(
                 r#"the result must be what the step returns, as JSON, such as "{{id}}" with its quotes, or null"#,
             );
         }
+        outcome.check_for(record.reader())?;
         self.templated.extend(is_templated.then_some(&record.id.operation));
         self.successes.extend(is_export.then_some(row));
         self.outcome_bytes += outcome.body.len();

@@ -6,10 +6,10 @@ use semel_core::id::{Operation, Position, Time, hex};
 use sha2::{Digest, Sha256};
 
 use super::{
-    Error, Held, Outcome, Selection, cell, fail,
+    Error, Held, Mistakes, Outcome, Question, Selection, Wording, cell, fail,
     kinds::{Kinds, Ran},
     parse_time,
-    table::{Row, Table},
+    table::{Headings, Row, Table},
 };
 
 /// Longest justification, and longest `evidence` cell, bytes. Together with the file's name they fit one verdict's.
@@ -82,6 +82,10 @@ pub struct Options {
     pub operation: Option<Operation>,
     /// The only principal that the file is about.
     pub principal: Option<String>,
+    /// The line of the headings, if the user has seen it. Otherwise the matched column shows which it is.
+    pub headings_line: Option<usize>,
+    /// Whether messages speak of flags or of the form's fields.
+    pub wording: Wording,
 }
 
 /// What a row says about its request.
@@ -123,49 +127,60 @@ impl Source {
     ///
     /// # Errors
     /// If the file as a whole is unusable, or the options leave something unsaid that a verdict depends on.
-    pub fn read(bytes: &[u8], options: Options) -> Result<Self, Error> {
-        options.check()?;
+    pub fn read(bytes: &[u8], options: Options) -> Result<Self, Mistakes> {
+        let (mut mistakes, wording) = (options.mistakes(), options.wording);
         let wanted = options.matching.as_ref().map_or("verdict", |matching| &matching.column);
-        let mut table = Table::read(bytes, options.encoding.as_deref(), wanted)?;
-        let (field, column) = match (&options.matching, table.column("downstream_key")?) {
-            (Some(matching), _) => (matching.field.clone(), table.required_column(&matching.column)?),
-            (None, Some(column)) => (Field::DownstreamKey, column),
-            (None, None) => (Field::Key, table.required_column("key")?),
+        let headings = options.headings_line.map_or(Headings::With(wanted), Headings::Line);
+        let mut table = match Table::read(bytes, options.encoding.as_deref(), headings, wording) {
+            Ok(table) => table,
+            Err(more) => {
+                mistakes.append(more);
+                return Err(mistakes);
+            }
         };
-        let verdicts = table.column("verdict")?.map(|verdict| Verdicts::find(&table, verdict)).transpose()?;
-        if verdicts.is_some() && (options.frees_rest || !options.ran.is_empty() || !options.ignore.is_empty()) {
-            return fail(
+        if let Some(outcome) = &options.outcome {
+            mistakes.take(Question::Outcome, outcome.check_columns(&table));
+        }
+        let Some((field, column, verdicts)) = mistakes.take(Question::Match, options.columns(&table)) else {
+            return Err(mistakes);
+        };
+        let mut kinds = Kinds::default();
+        if verdicts.is_none() {
+            table.separate_totals(column, options.rows);
+            kinds = mistakes.take(Question::Ran, Kinds::read(&table, column, &options)).unwrap_or_default();
+        } else if options.frees_rest || !options.ran.is_empty() || !options.ignore.is_empty() {
+            mistakes.add(
+                Question::Ran,
                 "the file has a `verdict` column, so it settles only the rows that have one; \
                  --rest-no-effect, --ran and --ignore are for a provider's export",
             );
         }
-        let mut kinds = Kinds::default();
-        if verdicts.is_none() {
-            table.separate_totals(column, options.rows);
-            kinds = Kinds::read(&table, column, &options)?;
-        }
         let (found, ignored) = (table.rows.len(), table.rows.iter().filter(|row| kinds.is_ignored(row)).count());
         // A provider may count only the payments.
         if let Some(rows) = options.rows.filter(|rows| ![found, found - ignored].contains(rows)) {
-            return fail(format!(
+            let text = format!(
                 "the file has {found} rows besides headings and totals, not {rows}. It may be cut off, or be one page of \
-                 several; export it again. If it has a row of totals, --ignore that"
-            ));
-        }
-        if let Some(outcome) = &options.outcome {
-            outcome.check_columns(&table)?;
+                 several; export it again. If it has a row of totals, {}",
+                wording.ignore("that")
+            );
+            mistakes.add(Question::Rows, text);
         }
         // A downstream key names one record by itself.
-        let narrowing = |name| if field == Field::DownstreamKey { Ok(None) } else { table.column(name) };
-        let (operation, principal) = (narrowing("operation")?, narrowing("principal")?);
+        let mut narrowing = |name| match field {
+            Field::DownstreamKey => None,
+            _ => mistakes.take(Question::File, table.column(name)).flatten(),
+        };
+        let (operation, principal) = (narrowing("operation"), narrowing("principal"));
         if field != Field::DownstreamKey && operation.is_none() && options.operation.is_none() {
-            return fail(
-                "other operations may use the same keys and labels; name the operation or step that the file is about \
-                 (--operation, --step), or add a column `operation`",
+            let text = format!(
+                "other operations may use the same keys and labels; name the operation or step that the file is about{}, \
+                 or add a column `operation`",
+                wording.pick(" (--operation, --step)", "")
             );
+            mistakes.add(Question::Operation, text);
         }
-        let digest = hex(&Sha256::digest(bytes)[..8]);
-        Ok(Self { options, table, field, column, operation, principal, verdicts, kinds, digest })
+        mistakes.check()?;
+        Ok(Self { options, table, field, column, operation, principal, verdicts, kinds, digest: digest(bytes) })
     }
 
     pub(super) fn claim(&self, row: &Row) -> Result<Claim, Error> {
@@ -199,7 +214,10 @@ impl Source {
     /// The time of a row's evidence. Whoever filled in an export looked after it was made.
     pub(super) fn as_of(&self, row: &Row) -> Result<Time, Error> {
         let exported = || parse_time(row.value(self.verdicts.as_ref()?.exported_at)).ok();
-        let missing = || Error("no_effect needs the time at which you started to check (--as-of)".to_owned());
+        let missing = || {
+            let name = self.options.wording.name(Question::AsOf);
+            Error(format!("no_effect needs the time at which you started to check ({name})"))
+        };
         self.options
             .as_of
             .or_else(|| exported().map(|at| at.min(self.options.written_at.plus_ms(AHEAD_MS_MAX))))
@@ -215,7 +233,10 @@ impl Source {
             if record.is_item() && self.options.outcome.as_ref().is_none_or(|outcome| outcome.body.is_empty()) {
                 return Ok((Outcome { status: 200, body: b"null".to_vec(), ..Outcome::default() }, false));
             }
-            let missing = || Error("fill in outcome_body, or give an outcome for all rows (--completed)".into());
+            let missing = || {
+                let name = self.options.wording.name(Question::Outcome);
+                Error(format!("fill in outcome_body, or give an outcome for all rows ({name})"))
+            };
             return Ok((self.options.outcome.as_ref().ok_or_else(missing)?.filled(&self.table, row)?, true));
         }
         // Nothing reads the status of a step.
@@ -246,27 +267,54 @@ impl Source {
     }
 }
 
+/// The start of a file's SHA-256.
+pub(super) fn digest(bytes: &[u8]) -> String {
+    hex(&Sha256::digest(bytes)[..8])
+}
+
 impl Options {
-    fn check(&self) -> Result<(), Error> {
+    /// What is wrong whatever the file contains.
+    fn mistakes(&self) -> Mistakes {
+        let mut mistakes = Mistakes::default();
+        // The form shows a message beside its field.
+        let flag = |question| self.wording.pick(format!(" ({})", self.wording.name(question)), String::new());
         if !(1..=EVIDENCE_BYTES_MAX).contains(&self.evidence.trim().len()) {
-            return fail(format!("say where the file comes from (--evidence), in at most {EVIDENCE_BYTES_MAX} bytes"));
+            let flag = flag(Question::Evidence);
+            let text = format!("say where the file comes from{flag}, in at most {EVIDENCE_BYTES_MAX} bytes");
+            mistakes.add(Question::Evidence, text);
         }
         if self.as_of.is_some_and(|as_of| as_of > self.written_at.plus_ms(AHEAD_MS_MAX)) {
-            return fail(format!(
-                "the file existed at {}, so it can't be complete up to a later time; correct --as-of, and check its zone",
-                self.written_at.text()
-            ));
+            let text = format!(
+                "the file existed at {}, so it can't be complete up to a later time; {}",
+                self.written_at.text(),
+                self.wording.pick("correct --as-of, and check its zone", "check that you gave the time in UTC")
+            );
+            mistakes.add(Question::AsOf, text);
         }
         let needed = [
-            (self.selection.since.is_none(), "when it starts (--since)"),
-            (self.as_of.is_none(), "up to when it is complete (--as-of)"),
-            (self.rows.is_none(), "how many rows the provider says that it has (--rows)"),
+            (self.selection.since.is_none(), Question::Since, "when it starts"),
+            (self.as_of.is_none(), Question::AsOf, "up to when it is complete"),
+            (self.rows.is_none(), Question::Rows, "how many rows the provider says that it has"),
         ];
-        let missing: Vec<&str> = needed.iter().filter(|(is_missing, _)| *is_missing).map(|(_, what)| *what).collect();
-        if self.frees_rest && !missing.is_empty() {
-            return fail(format!("only a complete file shows what did not happen; say {}", missing.join(", and ")));
+        for (_, question, what) in needed.into_iter().filter(|(is_missing, ..)| *is_missing && self.frees_rest) {
+            let flag = flag(question);
+            mistakes.add(question, format!("only a complete file shows what did not happen; say {what}{flag}"));
         }
-        Ok(())
+        mistakes
+    }
+
+    /// What is matched, its column, and the columns of a file of verdicts.
+    fn columns(&self, table: &Table) -> Result<(Field, usize, Option<Verdicts>), Error> {
+        let (field, column) = match (&self.matching, table.column("downstream_key")?) {
+            (Some(matching), _) => (matching.field.clone(), table.required_column(&matching.column)?),
+            (None, Some(column)) => (Field::DownstreamKey, column),
+            (None, None) => (Field::Key, table.required_column("key")?),
+        };
+        let verdict = match self.matching {
+            Some(_) => table.column("verdict")?,
+            None => Some(table.required_column("verdict")?),
+        };
+        Ok((field, column, verdict.map(|verdict| Verdicts::find(table, verdict)).transpose()?))
     }
 }
 

@@ -3,7 +3,7 @@
 use csv::StringRecord;
 use encoding_rs::{Encoding, UTF_8};
 
-use super::{Error, FILE_BYTES_MAX, cell, fail};
+use super::{Error, FILE_BYTES_MAX, Mistakes, Question, Wording, cell, fail};
 
 const ROWS_MAX: usize = 1_000_000;
 const CELLS_MAX: usize = 20_000_000;
@@ -13,7 +13,17 @@ const TITLE_ROWS_MAX: usize = 50;
 const LISTED_MAX: usize = 30;
 /// The most rows in a footer.
 const FOOTER_ROWS_MAX: usize = 50;
-const ENCODING_ADVICE: &str = "name the file's encoding, as in --encoding windows-1252, gbk or shift_jis";
+
+/// How to find the row of headings.
+#[derive(Clone, Copy)]
+pub(super) enum Headings<'a> {
+    /// It has this column.
+    With(&'a str),
+    /// It starts in this line.
+    Line(usize),
+    /// It has the most words, and the most rows fit below it.
+    Likeliest,
+}
 
 pub(super) struct Row {
     /// Where it starts, from 1.
@@ -49,24 +59,31 @@ pub(super) struct Table {
     pub totals: Vec<Row>,
     /// Whether the last row has no line break, as in a file that was cut off.
     pub ends_abruptly: bool,
+    wording: Wording,
 }
 
 impl Table {
-    /// `wanted` is a column that identifies the row of headings.
-    pub(super) fn read(bytes: &[u8], encoding: Option<&str>, wanted: &str) -> Result<Self, Error> {
-        let text = decode(bytes, encoding)?;
-        let (separator, line) = find_headings(&text, wanted)?;
+    pub(super) fn read(
+        bytes: &[u8],
+        encoding: Option<&str>,
+        headings: Headings<'_>,
+        wording: Wording,
+    ) -> Result<Self, Mistakes> {
+        check_format(bytes).map_err(|error| error.about(Question::File))?;
+        let text = decode(bytes, encoding, wording).map_err(|error| error.about(Question::Encoding))?;
+        let (separator, line) = find_headings(&text, headings, wording)?;
         let (mut title, mut data, mut cells) = (Vec::new(), Vec::new(), 0);
         for row in rows(&text, separator) {
             cells += row.cells.len();
             if cells > CELLS_MAX || data.len() > ROWS_MAX {
-                return fail(format!("the file has more than {ROWS_MAX} rows or {CELLS_MAX} cells; export fewer"));
+                let text = format!("the file has more than {ROWS_MAX} rows or {CELLS_MAX} cells; export fewer");
+                return Err(Error(text).about(Question::File));
             }
             if row.line <= line { title.push(row) } else { data.push(row) }
         }
         let headings = title.pop().expect("the headings were found in the same text");
         data.retain(|row| !row.cells.iter().map(cell::value).eq(headings.cells.iter().map(cell::value)));
-        Ok(Self { title, headings, rows: data, totals: Vec::new(), ends_abruptly: !text.ends_with('\n') })
+        Ok(Self { title, headings, rows: data, totals: Vec::new(), ends_abruptly: !text.ends_with('\n'), wording })
     }
 
     /// Takes out the totals and notes that follow the provider's `count` of rows.
@@ -109,7 +126,7 @@ impl Table {
     }
 
     pub(super) fn required_column(&self, name: &str) -> Result<usize, Error> {
-        self.column(name)?.ok_or_else(|| no_column(name, &self.headings))
+        self.column(name)?.ok_or_else(|| no_column(name, &self.headings, self.wording))
     }
 
     pub(super) fn heading(&self, column: usize) -> String {
@@ -134,7 +151,8 @@ impl Table {
         } else if !may_be_cut && self.is_cut_short(row) {
             Some(format!(
                 "the file ends after {found} of {wanted} cells, so it may be cut off; check the row, and add a line \
-                 break. If it is a footer, give the number of rows above it (--rows)"
+                 break. If it is a footer, give the number of rows above it ({})",
+                self.wording.name(Question::Rows)
             ))
         } else {
             None
@@ -142,8 +160,7 @@ impl Table {
     }
 }
 
-/// A byte-order mark overrides `label`.
-fn decode(bytes: &[u8], label: Option<&str>) -> Result<String, Error> {
+fn check_format(bytes: &[u8]) -> Result<(), Error> {
     if bytes.len() > FILE_BYTES_MAX {
         return fail(format!("the file is larger than {} MiB; export fewer columns", FILE_BYTES_MAX >> 20));
     }
@@ -152,18 +169,26 @@ fn decode(bytes: &[u8], label: Option<&str>) -> Result<String, Error> {
     {
         return fail("the file is a workbook, an archive or a PDF; save or export it as CSV");
     }
+    Ok(())
+}
+
+/// A byte-order mark overrides `label`.
+fn decode(bytes: &[u8], label: Option<&str>, wording: Wording) -> Result<String, Error> {
+    let flag = wording.pick("--encoding ", "");
+    let advice = format!("name the file's encoding, as in {flag}windows-1252, gbk or shift_jis");
     let Some(encoding) = label.map_or(Some(UTF_8), |label| Encoding::for_label(label.as_bytes())) else {
-        return fail(format!("{} is not an encoding; {ENCODING_ADVICE}", cell::quoted(label.unwrap_or_default())));
+        return fail(format!("{} is not an encoding; {advice}", cell::quoted(label.unwrap_or_default())));
     };
     let (text, encoding, is_malformed) = encoding.decode(bytes);
     let line_of = |wanted: char| text.chars().take_while(|c| *c != wanted).filter(|c| *c == '\n').count() + 1;
     if is_malformed {
-        return fail(format!("line {} is not valid {}; {ENCODING_ADVICE}", line_of('\u{fffd}'), encoding.name()));
+        return fail(format!("line {} is not valid {}; {advice}", line_of('\u{fffd}'), encoding.name()));
     }
     if text.contains('\0') {
         return fail(format!(
-            "line {}: the file has NUL bytes; if it is UTF-16, add --encoding utf-16le, and otherwise export it again",
-            line_of('\0')
+            "line {}: the file has NUL bytes; if it is UTF-16, {} utf-16le, and otherwise export it again",
+            line_of('\0'),
+            wording.pick("add --encoding", "choose")
         ));
     }
     Ok(text.trim_end_matches('\u{1a}').replace('\u{feff}', "").replace("\r\n", "\n").replace('\r', "\n"))
@@ -190,29 +215,53 @@ fn rows(text: &str, separator: u8) -> impl Iterator<Item = Row> {
     all.filter(|row| row.width() > 0)
 }
 
-/// The separator, and the line of the headings: the widest of the first rows that has the wanted column.
-fn find_headings(text: &str, wanted: &str) -> Result<(u8, usize), Error> {
-    let word = cell::word(wanted);
+/// The separator, and the line of the headings.
+fn find_headings(text: &str, headings: Headings<'_>, wording: Wording) -> Result<(u8, usize), Mistakes> {
+    // `max_by_key` takes the last of equals.
+    let starts = b"|\t;,".map(|separator| (separator, Vec::from_iter(rows(text, separator).take(2 * TITLE_ROWS_MAX))));
     let first_rows = || {
-        // `max_by_key` takes the last of equals.
-        b"|\t;,"
-            .iter()
-            .flat_map(|&separator| rows(text, separator).take(TITLE_ROWS_MAX).map(move |row| (separator, row)))
+        starts.iter().flat_map(|(separator, rows)| {
+            rows.iter().take(TITLE_ROWS_MAX).enumerate().map(move |(at, row)| (*separator, row, &rows[at + 1..]))
+        })
     };
-    let widest = |(_, row): &(u8, Row)| (row.width(), std::cmp::Reverse(row.line));
-    let named = first_rows().filter(|(_, row)| row.cells.iter().any(|heading| cell::word(heading) == word));
-    match named.max_by_key(widest) {
-        Some((separator, row)) => Ok((separator, row.line)),
-        None => match first_rows().max_by_key(widest) {
-            Some((_, row)) => Err(no_column(wanted, &row)),
-            None => fail("the file is empty; export it again"),
-        },
-    }
+    let widest = |(_, row, _): &(u8, &Row, &[Row])| (row.width(), std::cmp::Reverse(row.line));
+    let having = |name: &str| {
+        let word = cell::word(name);
+        first_rows().filter(|(_, row, _)| row.cells.iter().any(|it| cell::word(it) == word)).max_by_key(widest)
+    };
+    let Some((_, any, _)) = first_rows().max_by_key(widest) else {
+        return Err(Error("the file is empty; export it again".to_owned()).about(Question::File));
+    };
+    let (separator, row, _) = match headings {
+        Headings::With(name) => having(name).ok_or_else(|| no_column(name, any, wording).about(Question::Match))?,
+        Headings::Line(line) => first_rows().filter(|it| it.1.line == line).max_by_key(widest).ok_or_else(|| {
+            let text =
+                format!("line {line} is not among the file's first {TITLE_ROWS_MAX} rows, so it has no headings");
+            Error(text).about(Question::File)
+        })?,
+        Headings::Likeliest => first_rows()
+            .max_by_key(|(_, row, below)| (likeness(row, below), std::cmp::Reverse(row.line), row.width()))
+            .expect("the file has a row"),
+    };
+    Ok((separator, row.line))
 }
 
-fn no_column(name: &str, headings: &Row) -> Error {
+/// How much a row looks like the headings of the rows below it. A title has fewer words, or rows that don't fit.
+fn likeness(row: &Row, below: &[Row]) -> usize {
+    let is_word = |text: &&str| text.starts_with(|c: char| !c.is_ascii_digit()) && text.contains(char::is_alphabetic);
+    let words = row.cells.iter().map(cell::value).filter(is_word).count();
+    let fits = |other: &&Row| other.width() <= row.width() && 2 * other.cells.len() > row.width();
+    // A row may omit its last cells, but one with all of them says more.
+    let weight = |other: &Row| if other.cells.len() >= row.width() { 4 } else { 3 };
+    words * (4 + below.iter().filter(fits).map(weight).sum::<usize>())
+}
+
+fn no_column(name: &str, headings: &Row, wording: Wording) -> Error {
     let advice = match name {
-        "verdict" => "Add that column, or for a provider's export say which column to match (--match)",
+        "verdict" => wording.pick(
+            "Add that column, or for a provider's export say which column to match (--match)",
+            "Add that column, or for a provider's export choose the column that names the requests",
+        ),
         _ => "Name one of those, or add a row of headings",
     };
     let (name, found) = (cell::quoted(name), listed(headings.cells.iter()));

@@ -35,7 +35,7 @@ fn held(number: usize, key: &str) -> Held {
     }
 }
 
-fn plan(file: &[u8], options: Options, records: &[Held]) -> Result<Plan, Error> {
+fn plan(file: &[u8], options: Options, records: &[Held]) -> Result<Plan, Mistakes> {
     let options = Options { evidence: "the bank".to_owned(), written_at: Time(u64::MAX / 2), ..options };
     Draft::new(Source::read(file, options)?, records.to_vec(), None)?.plan()
 }
@@ -291,4 +291,42 @@ fn fuzz_settle_file() {
             plans.iter().any(Result::is_ok)
         },
     );
+}
+
+fn headings(file: &str) -> Vec<String> {
+    Survey::read(file.as_bytes(), None, None).unwrap().columns().into_iter().map(|column| column.heading).collect()
+}
+
+#[test]
+fn a_survey_finds_the_headings_without_being_told_one() {
+    for file in [
+        "id,state,note\n1,paid,a\n2,paid,b\n",
+        "id;state;note\n1;paid;a, b, c, d\n2;paid;1,50\n",
+        "Payments\nAccount,ACME\n\nid,state,note\n1,paid,a\n2,paid,b\nTotal,2\n",
+        "Payments,,\nid,state,note\nx,paid\ny,paid\n",
+        "id\tstate\tnote\nx\tpaid\ta\n",
+    ] {
+        assert_eq!(headings(file), ["id", "state", "note"], "{file}");
+    }
+}
+
+#[test]
+fn a_survey_counts_the_spellings_of_a_status_together_and_offers_the_best_column() {
+    let file = b"n,key,status\n1,2,Paid\n7,1,paid \n8,9,\"held, for now\"\n";
+    let survey = Survey::read(file, None, None).unwrap();
+    assert_eq!(survey.columns()[2].values, [("Paid".to_owned(), 2), ("held, for now".to_owned(), 1)]);
+    let fits = survey.fits(&[held(0, "1"), held(1, "2"), held(2, "3")]);
+    let [Fit { column, field, named: 2, held: 3, .. }] = &fits[..] else { panic!("{fits:?}") };
+    assert_eq!([column, field], ["key", "key"]);
+}
+
+#[test]
+fn the_forms_messages_name_no_flag() {
+    let options =
+        Options { wording: Wording::Form, frees_rest: true, matching: "key".parse().ok(), ..Options::default() };
+    let mistakes = Source::read(b"key\na\n", options).err().unwrap();
+    let asked = Vec::from_iter(mistakes.iter().map(|(question, _)| *question));
+    let [since, as_of, rows] = [Question::Since, Question::AsOf, Question::Rows];
+    assert_eq!(asked, [Question::Evidence, since, as_of, rows, Question::Ran, Question::Operation]);
+    assert!(!mistakes.to_string().contains("--"), "{mistakes}");
 }

@@ -3,7 +3,9 @@
 use std::{fs::File, io::Read, path::Path, time::UNIX_EPOCH};
 
 use clap::Args;
-use semel_api::settle::{self, Draft, Matching, Options, Outcome, Page, Plan, Ran, Selection, Source, parse_time};
+use semel_api::settle::{
+    self, Draft, Matching, Mistakes, Options, Outcome, Page, Plan, Ran, Selection, Source, Wording, parse_time,
+};
 use semel_core::{
     id::{Operation, RecordId, Time},
     json::Json,
@@ -20,6 +22,9 @@ use crate::cli::{
         show::{self, printable},
     },
 };
+
+/// The most items of `steps.each` that a list names. Requests and steps are all named.
+const ITEMS_NAMED_MAX: usize = 5;
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Many records")]
@@ -92,7 +97,9 @@ pub(super) fn run(command: &Resolve, path: &str) -> Result<(), Failure> {
     let plan_path = command.many.plan.clone().unwrap_or_else(|| format!("{path}.plan"));
     // If this dry run fails, an earlier plan must not pass for its result.
     plan_file::remove(&plan_path)?;
-    let in_file = |error: settle::Error| Failure::Usage(format!("{path}: {error}"));
+    let in_file = |mistakes: Mistakes| {
+        Failure::Usage(Vec::from_iter(mistakes.iter().map(|(_, error)| format!("{path}: {error}"))).join("\n"))
+    };
     let (bytes, written_at) = read(path).map_err(|error| Failure::Usage(format!("{path}: {error}")))?;
     let source = Source::read(&bytes, options(command, path, written_at)?).map_err(in_file)?;
 
@@ -175,35 +182,52 @@ fn options(command: &Resolve, path: &str, written_at: Time) -> Result<Options, F
         },
         operation: queue::operation(listed_operation(command))?,
         principal: command.principal.clone(),
+        headings_line: None,
+        wording: Wording::Flags,
     })
 }
 
+/// The records' titles, with a count in the place of most items.
+fn named<'a>(plan: &Plan, records: impl IntoIterator<Item = &'a RecordId>) -> String {
+    let (items, others): (Vec<_>, Vec<_>) = records.into_iter().map(|id| plan.subject(id)).partition(|it| it.is_item);
+    let more = items.len().checked_sub(ITEMS_NAMED_MAX).filter(|more| *more > 0);
+    let titles = others.iter().chain(items.iter().take(ITEMS_NAMED_MAX)).map(|subject| subject.title.clone());
+    Vec::from_iter(titles.chain(more.map(|more| format!("and {more} more (--json lists them)")))).join(", ")
+}
+
 fn as_text(plan: &Plan, path: &str, plan_path: Option<String>) -> String {
-    let mut text = format!("Rows: {}, of which {} match no held record.\n\n", plan.rows, plan.unmatched);
+    let mut text = format!("Dry run: {}.\n", plan.headline());
+    if plan.problem_count > 0 {
+        text += &format!("Rows with a problem: {}. They are listed at the end.\n", plan.problem_count);
+    }
+    let rows = plan
+        .groups
+        .iter()
+        .map(|(group, counts)| counts.iter().map(usize::to_string).chain([group.to_string()]).collect::<Vec<_>>());
+    text +=
+        &format!("\n{}\n", show::table(&["COMPLETED", "NO EFFECT", "STAY HELD", "OPERATION"], &Vec::from_iter(rows)));
+    text += &format!("Rows: {}, of which {} match no held record.\n", plan.rows, plan.unmatched);
     let kinds: Vec<_> = plan
         .kinds
         .iter()
         .map(|(rows, kind, meaning)| vec![rows.to_string(), meaning.text().to_owned(), kind.to_owned()])
         .collect();
     if !kinds.is_empty() {
-        text += &(show::table(&["ROWS", "MEANING", "KIND"], &kinds) + "\n");
+        text += &format!("\n{}", show::table(&["ROWS", "MEANING", "KIND"], &kinds));
     }
-    let rows = plan
-        .groups
-        .iter()
-        .map(|(group, counts)| counts.iter().map(usize::to_string).chain([group.to_string()]).collect::<Vec<_>>());
-    text += &show::table(&["COMPLETED", "NO EFFECT", "STAY HELD", "OPERATION"], &rows.collect::<Vec<_>>());
-    let mut lines = Vec::from_iter(plan.entries.iter().filter_map(|entry| {
+    let (completed, freed): (Vec<_>, Vec<_>) = plan.entries.iter().partition(|entry| entry.outcome.is_some());
+    let (items, replayed): (Vec<_>, Vec<_>) = completed.into_iter().partition(|entry| plan.subject(&entry.id).is_item);
+    let mut lines = Vec::from_iter(replayed.iter().filter_map(|entry| {
         let (status, body) = entry.replay()?;
-        Some(format!("{} will replay status {status} with {body}", plan.title(&entry.id)))
+        Some(format!("{} will replay status {status} with {body}", plan.subject(&entry.id).title))
     }));
-    let named = |records: &[RecordId]| Vec::from_iter(records.iter().map(|id| plan.title(id))).join(", ");
-    let freed: Vec<_> =
-        plan.entries.iter().filter(|entry| entry.outcome.is_none()).map(|entry| entry.id.clone()).collect();
-    lines.extend((!freed.is_empty()).then(|| format!("These will run again: {}", named(&freed))));
-    lines.extend(
-        plan.left.iter().map(|(why, records)| format!("Held ({}): {}: {}", records.len(), why.text(), named(records))),
-    );
+    for (what, entries) in [("These items are completed", items), ("These will run again", freed)] {
+        let records = entries.iter().map(|entry| &entry.id);
+        lines.extend((!entries.is_empty()).then(|| format!("{what}: {}", named(plan, records))));
+    }
+    lines.extend(plan.left.iter().map(|(why, records)| {
+        format!("Held ({}): {}: {}", records.len(), why.text(Wording::Flags), named(plan, records))
+    }));
     lines.extend(plan.notes());
     lines.extend(plan.lost.iter().map(|lost| match lost.principal.as_str() {
         "" => format!("  key {} of {}", lost.key, lost.operation),
@@ -231,7 +255,7 @@ fn as_json(plan: &Plan, plan_path: Option<String>) -> Json {
     let [completed, no_effect, held] = plan.totals().map(number);
     let left = plan.left.iter().map(|(why, records)| {
         let records = records.iter().map(plan_file::record).collect();
-        Json::object([("why", why.text().into()), ("records", Json::Array(records))])
+        Json::object([("why", why.text(Wording::Flags).into()), ("records", Json::Array(records))])
     });
     let verdicts = plan.entries.iter().map(|entry| {
         let verdict = if entry.outcome.is_some() { "completed" } else { "no_effect" };
