@@ -2,7 +2,7 @@
 //!
 //! It has one JSON object on each line. The first names the format, the cluster, the number of verdicts and any warning.
 //! Each other is the body of a `/v1/resolve` call with its own `request_id`, so applying a plan again changes nothing
-//! twice. That of a lost request has no `version`, because its record is made when the plan is applied.
+//! twice, and with a `subject` that names its record to people and is not sent. That of a lost request has no `version`, because its record is made when the plan is applied.
 
 use std::{
     collections::BTreeMap,
@@ -50,12 +50,14 @@ pub(super) fn write(path: &str, cluster_id: &str, tenant: Option<&str>, plan: &P
     let head = [("semel_plan", 1_u32.into()), ("cluster_id", cluster_id.into()), ("verdicts", count)];
     let head = Json::object(head.into_iter().chain(plan.warning.as_deref().map(|text| ("warning", text.into()))));
     let mut out = BufWriter::new(&mut file);
-    let held = plan
-        .entries
-        .iter()
-        .map(|entry| request(record(&entry.id), Some(entry.version), entry.outcome.clone(), &entry.evidence));
-    let lost =
-        plan.lost.iter().map(|one| request(lost::name(one, tenant), None, Some(Outcome::default()), &one.evidence));
+    let held = plan.entries.iter().map(|entry| {
+        let subject = &plan.subject(&entry.id).title;
+        request(subject, record(&entry.id), Some(entry.version), entry.outcome.clone(), &entry.evidence)
+    });
+    let lost = plan.lost.iter().map(|one| {
+        let subject = format!("{} {}", one.operation, one.key);
+        request(&subject, lost::name(one, tenant), None, Some(Outcome::default()), &one.evidence)
+    });
     for line in [Ok(head)].into_iter().chain(held).chain(lost) {
         writeln!(out, "{}", show::json(&line?.to_text())).with_context(failed)?;
     }
@@ -74,8 +76,15 @@ pub(super) fn record(id: &RecordId) -> Json {
     ])
 }
 
-fn request(record: Json, version: Option<Position>, outcome: Option<Outcome>, evidence: &str) -> Result<Json, Failure> {
+fn request(
+    subject: &str,
+    record: Json,
+    version: Option<Position>,
+    outcome: Option<Outcome>,
+    evidence: &str,
+) -> Result<Json, Failure> {
     let mut members = Members::default();
+    members.text("subject", subject);
     members.value("record", record);
     members.opt_text("version", version.map(|version| version.to_string()).as_deref());
     members.text("verdict", if outcome.is_some() { "completed" } else { "no_effect" });
@@ -96,28 +105,41 @@ pub(super) fn quoted(path: &str) -> String {
     if is_plain { path.to_owned() } else { format!("'{}'", path.replace('\'', r"'\''")) }
 }
 
-/// The first line and the requests, each in the actor's name.
-fn read(path: &str, actor: &str) -> Result<(Json, Vec<Json>), Failure> {
+struct Contents {
+    head: Json,
+    /// Each in the actor's name.
+    requests: Vec<Json>,
+    /// By `request_id`. The plans of earlier releases have none.
+    subjects: BTreeMap<String, String>,
+}
+
+fn read(path: &str, actor: &str) -> Result<Contents, Failure> {
     let bytes = read_input(path)?;
     if !bytes.starts_with(START) {
         return Err(Failure::Usage(format!("{path} is not a plan; make one with `semel resolve --file`")));
     }
     let damaged = |line: usize| Failure::Usage(format!("{path}, line {line}: the plan is damaged; repeat the dry run"));
-    let mut lines = Vec::new();
+    let (mut lines, mut subjects) = (Vec::new(), BTreeMap::new());
     for line in bytes.trim_ascii_end().split(|byte| *byte == b'\n') {
         let Ok(Json::Object(mut members)) = Json::parse_envelope(line) else { return Err(damaged(lines.len() + 1)) };
         members.push(("actor".to_owned(), actor.into()));
-        lines.push(Json::Object(members));
+        let subject = members.extract_if(.., |(name, _)| name == "subject").last();
+        let request = Json::Object(members);
+        if let Some((_, Json::String(subject))) = subject {
+            subjects.insert(show::member(&request, "request_id"), subject);
+        }
+        lines.push(request);
     }
     let head = lines.remove(0);
     if show::member(&head, "verdicts") != lines.len().to_string() {
         return Err(damaged(lines.len() + 1));
     }
-    Ok((head, lines))
+    Ok(Contents { head, requests: lines, subjects })
 }
 
 pub(super) fn apply(path: &str, actor: Option<String>, connection: &Connection) -> Result<(), Failure> {
-    let (head, requests) = read(path, &actor.unwrap_or_else(local_actor))?;
+    let Contents { head, requests, subjects } = read(path, &actor.unwrap_or_else(local_actor))?;
+    let total = requests.len();
     let (cluster_id, warning) = (show::member(&head, "cluster_id"), head.member("warning").and_then(Json::as_str));
     let node = Node::of(connection)?.stateless();
     // A restored cluster has the same versions, and has lost what happened to the records since.
@@ -134,11 +156,16 @@ pub(super) fn apply(path: &str, actor: Option<String>, connection: &Connection) 
     let (mut applied, mut refused) = (BTreeMap::<String, u32>::new(), Vec::new());
     let mut take = |kind: String, request: &Json, result: Result<(), Json>| match result {
         Ok(()) => *applied.entry(kind).or_default() += 1,
-        Err(problem) => refused.push(Json::object([
-            ("record", request.member("record").cloned().unwrap_or(Json::Null)),
-            ("code", Json::String(show::member(&problem, "code"))),
-            ("detail", Json::String(show::member(&problem, "detail"))),
-        ])),
+        Err(problem) => {
+            let name = || ["record.operation", "record.key"].map(|part| show::member(request, part)).join(" ");
+            let subject = subjects.get(&show::member(request, "request_id")).cloned().unwrap_or_else(name);
+            let refusal = Json::object([
+                ("record", request.member("record").cloned().unwrap_or(Json::Null)),
+                ("code", Json::String(show::member(&problem, "code"))),
+                ("detail", Json::String(show::member(&problem, "detail"))),
+            ]);
+            refused.push((subject, refusal));
+        }
     };
     let (held, lost): (Vec<_>, Vec<_>) = requests.into_iter().partition(|request| request.member("version").is_some());
     let mut queued = 0;
@@ -151,17 +178,35 @@ pub(super) fn apply(path: &str, actor: Option<String>, connection: &Connection) 
         .and_then(|()| lost::record(&node, &lost, |request, result| take("lost".to_owned(), request, result)));
     let [completed, no_effect, recorded] =
         ["completed", "no_effect", "lost"].map(|kind| applied.get(kind).copied().unwrap_or(0));
+    if let Err(failure) = result {
+        // Whatever has no answer may have been applied: by this run, whose answer was lost, or by an earlier one.
+        let (least, most) = (completed + no_effect + recorded, total - refused.len());
+        eprintln!(
+            "Stopped before the end. Applied between {least} and {most} of {total} verdicts. Not known yet: {}. \
+             Refused: {}.\nRepeat this command to resume. That is safe: no verdict is applied twice, and it ends with \
+             the true count.",
+            most - least as usize,
+            refused.len()
+        );
+        return Err(failure);
+    }
     let recorded = (!lost.is_empty()).then_some(recorded);
     let is_whole = refused.is_empty();
-    if !connection.json {
+    if connection.json {
+        let refused = Json::Array(refused.into_iter().map(|(_, refusal)| refusal).collect());
+        let members = [("completed", completed.into()), ("no_effect", no_effect.into()), ("refused", refused)];
+        let members = members.into_iter().chain(recorded.map(|count| ("lost", count.into())));
+        let members = members.chain(warning.map(|text| ("warning", text.into())));
+        println!("{}", show::json(&Json::object(members).to_text()));
+    } else {
         let lost = recorded.map(|count| format!(" Lost requests recorded: {count}.")).unwrap_or_default();
         println!("Completed: {completed}. No effect: {no_effect}.{lost} Refused: {}.", refused.len());
         if queued > 0 {
-            println!("Optional steps that stay indeterminate until a worker has run them: {queued}.");
+            println!("Optional steps that a worker will now run again: {queued}.");
         }
-        for refusal in refused.iter().take(REFUSALS_SHOWN_MAX) {
-            let parts = ["record.operation", "record.key", "code", "detail"].map(|name| show::member(refusal, name));
-            println!("{}", printable(&format!("{} {}: {}: {}", parts[0], parts[1], parts[2], parts[3])));
+        for (subject, refusal) in refused.iter().take(REFUSALS_SHOWN_MAX) {
+            let [code, detail] = ["code", "detail"].map(|name| show::member(refusal, name));
+            println!("{}", printable(&format!("{subject}: {code}: {detail}")));
         }
         if !is_whole {
             println!("The refused records were not changed. --json lists them all; a new dry run plans them again.");
@@ -169,15 +214,6 @@ pub(super) fn apply(path: &str, actor: Option<String>, connection: &Connection) 
         if let Some(warning) = warning {
             println!("Warning: {}", printable(warning));
         }
-    } else if result.is_ok() {
-        let members =
-            [("completed", completed.into()), ("no_effect", no_effect.into()), ("refused", Json::Array(refused))];
-        let members = members.into_iter().chain(recorded.map(|count| ("lost", count.into())));
-        let members = members.chain(warning.map(|text| ("warning", text.into())));
-        println!("{}", show::json(&Json::object(members).to_text()));
     }
-    if result.is_err() {
-        eprintln!("semel: stopped before the end of the plan; repeat this command to resume");
-    }
-    result.and(if is_whole { Ok(()) } else { Err(Failure::Differ) })
+    if is_whole { Ok(()) } else { Err(Failure::Differ) }
 }
