@@ -37,7 +37,7 @@ class Outage:
             node.wait_ready()
         # A write settles the fate of all that was sent before it.
         self.survivor.claim("barrier")
-        return self.verdicts - len(self.queue.export("--state=indeterminate"))
+        return self.verdicts - sum(row["key"] != "barrier" for row in self.queue.export("--state=indeterminate"))
 
     def check_each_was_applied_once(self):
         assert self.recover() == self.verdicts
@@ -72,8 +72,8 @@ def test_the_console_gives_a_true_range_when_the_leader_dies(box, is_third_down)
     plan = ConsolePlan(box, outage.survivor)
     if is_third_down:
         outage.third.kill()
-    plan.apply()
-    until(lambda: "state" not in outage.queue.call("get", "order-0"), "the first verdict")
+    # An election may interrupt the plan before its first verdict.
+    until(lambda: plan.apply() or "state" not in outage.queue.call("get", "order-0"), "the first verdict")
     outage.leader.kill()
     text = plan.ended()
     least, most = reported(text)
@@ -125,7 +125,7 @@ def test_the_command_gives_a_true_range_when_the_leader_dies(box, is_third_down)
     applied = outage.recover()
     for text in reports:
         least, most = reported(text)
-        assert least <= applied <= most and "That is safe" in text, text
+        assert least <= applied <= most and "That is safe" in text and "nothing was changed" not in text, text
         print(f"the command said {least} to {most}, and {applied} were applied")
     assert outage.queue.apply() == {"completed": 0, "no_effect": VERDICTS, "refused": []}
     outage.check_each_was_applied_once()

@@ -137,6 +137,21 @@ fn read(path: &str, actor: &str) -> Result<Contents, Failure> {
     Ok(Contents { head, requests: lines, subjects })
 }
 
+/// The usual advice may say that nothing was changed, which is true only of a plan's last call.
+fn without_advice(failure: Failure) -> Failure {
+    match &failure {
+        Failure::Refused { problem, as_json: true } | Failure::Unavailable { problem, as_json: true } => {
+            println!("{}", show::json(&problem.to_text()));
+        }
+        _ => {}
+    }
+    match failure {
+        Failure::Unavailable { .. } => Failure::Unreachable(failure.summary()),
+        Failure::Refused { .. } => Failure::Failed(anyhow::Error::msg(failure.summary())),
+        other => other,
+    }
+}
+
 pub(super) fn apply(path: &str, actor: Option<String>, connection: &Connection) -> Result<(), Failure> {
     let Contents { head, requests, subjects } = read(path, &actor.unwrap_or_else(local_actor))?;
     let total = requests.len();
@@ -188,7 +203,7 @@ pub(super) fn apply(path: &str, actor: Option<String>, connection: &Connection) 
             most - least as usize,
             refused.len()
         );
-        return Err(failure);
+        return Err(without_advice(failure));
     }
     let recorded = (!lost.is_empty()).then_some(recorded);
     let is_whole = refused.is_empty();
