@@ -78,8 +78,8 @@ pub mod restore {
         base::types::POSITION_BITS,
         cluster::restore::Incoming,
         storage::restore::{
-            FirstCommand, Gap, RECEIPTS_TRUSTED, Restoring, begin, clear, incoming, lay_out, receipts_statement,
-            receipts_trusted,
+            FirstCommand, Gap, RECEIPTS_TRUSTED, Restoring, UNSTARTED_ADDRESSES, begin, clear, incoming, lay_out,
+            receipts_statement, receipts_trusted,
         },
     };
 }

@@ -323,12 +323,8 @@ impl Restore {
             node_id: self.node_id,
             disk_id: DiskId(entropy::bytes()),
         };
-        // Where a node alone is reached it says itself when it starts.
-        let member = RaftMember {
-            peer_addr: "127.0.0.1:7172".to_owned(),
-            client_addr: "127.0.0.1:7171".to_owned(),
-            disk_id: identity.disk_id,
-        };
+        let [peer_addr, client_addr] = restore::UNSTARTED_ADDRESSES.map(str::to_owned);
+        let member = RaftMember { peer_addr, client_addr, disk_id: identity.disk_id };
         let members = BTreeMap::from([(self.node_id, member)]);
         let first_position = first.first_position();
         let restoring = Restoring { identity, members, globals: verified.globals.clone(), first };

@@ -11,7 +11,7 @@ use futures_util::future::{join_all, try_join_all};
 use openraft::ChangeMembers;
 use semel_core::{id::NodeId, json::Json, limits, refusal::Refusal};
 use semel_records::data::Deed;
-use semel_runtime::settings::Addresses;
+use semel_runtime::{net::is_wildcard, settings::Addresses};
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -25,7 +25,7 @@ use crate::{
     },
     pipeline::propose::{unavailable, wrong_state},
     running::Running,
-    storage::state_machine::stored_membership,
+    storage::{restore::UNSTARTED_ADDRESSES, state_machine::stored_membership},
 };
 
 /// How long an uncommitted address is used. The node that received the request resends it until it is committed.
@@ -144,14 +144,29 @@ impl Shared {
     fn with_moves(&self, membership: &StoredMembership) -> BTreeMap<NodeId, Member> {
         let mut moves = self.moves.lock();
         moves.retain(|_, (_, expires)| *expires > Instant::now());
-        let current = |node, member: &Member| match (self.options.known.get(node).cloned(), moves.get(node)) {
+        let current = |node: &NodeId, member: &Member| match (self.options.known.get(node).cloned(), moves.get(node)) {
             (Some(Addresses { peer, client }), _) => {
                 Member { peer_addr: peer, client_addr: client, disk_id: member.disk_id }
             }
             (None, Some((moved, _))) if moved.disk_id == member.disk_id => moved.clone(),
+            _ if *node == self.options.node_id && membership.nodes().count() == 1 => self.once_started(member),
             _ => member.clone(),
         };
         membership.nodes().map(|(node, member)| (*node, current(node, member))).collect()
+    }
+
+    /// This node as its cluster's only member. A restore into a data directory couldn't know where it would listen.
+    fn once_started(&self, listed: &Member) -> Member {
+        if [listed.peer_addr.as_str(), listed.client_addr.as_str()] != UNSTARTED_ADDRESSES {
+            return listed.clone();
+        }
+        // A node that listens on every interface is at least reached on loopback.
+        let own = |address: &String| match address.rsplit_once(':') {
+            Some((_, port)) if is_wildcard(address) => format!("127.0.0.1:{port}"),
+            _ => address.clone(),
+        };
+        let Addresses { peer, client } = &self.options.addresses;
+        Member { peer_addr: own(peer), client_addr: own(client), disk_id: listed.disk_id }
     }
 
     fn update_routes(&self) {

@@ -55,6 +55,8 @@ use crate::{
     storage::log_store::LogStore,
 };
 
+/// The peer and client addresses of a node that is restored into a data directory, until it starts and lists its own.
+pub const UNSTARTED_ADDRESSES: [&str; 2] = ["127.0.0.1:7172", "127.0.0.1:7171"];
 /// The log index of the restored snapshot.
 const BASE_INDEX: u64 = 1;
 /// The term of the restored snapshot, whose leader is the restoring node.
