@@ -152,7 +152,7 @@ pub(crate) fn is_piped() -> bool {
 
 /// How a record has ended, or else the name of its state. A pipe gets one word, so that a script can count columns.
 fn state(view: &Json) -> String {
-    let name = member(view, if view.member("ending").is_some() { "ending" } else { "state_name" });
+    let name = member(view, if member(view, "ending").is_empty() { "state_name" } else { "ending" });
     if is_piped() { name.replace(' ', "_") } else { name }
 }
 

@@ -133,8 +133,8 @@ impl Naming<'_> {
         if record.member("has_steps").is_none() {
             head.push(format!("Since: {}", member(record, "since")));
             head.extend(
-                view.member("ending")
-                    .is_none()
+                member(view, "ending")
+                    .is_empty()
                     .then(|| format!("Downstream key: {}", member(record, "downstream_key"))),
             );
         }
@@ -171,7 +171,7 @@ impl Naming<'_> {
 fn head(view: &Json) -> Vec<String> {
     let mut lines = vec![format!("{}: {}", member(view, "title"), state(view)), member(view, "summary")];
     for (caption, name) in [("What happened", "note"), ("Part of", "outer_title")] {
-        lines.extend(view.member(name).map(|_| format!("{caption}: {}", member(view, name))));
+        lines.extend(view.member(name).and_then(Json::as_str).map(|text| format!("{caption}: {text}")));
     }
     lines
 }
