@@ -204,7 +204,7 @@ pub(crate) fn released_steps(
 ) -> Result<Vec<Step>, Refusal> {
     let (known, mut found) = (Known::default(), Vec::new());
     let head = replica.records.read().load(&call.record);
-    for step in head.iter().flat_map(|head| path::released(&head.terms)) {
+    for step in head.iter().flat_map(|head| head.terms.all_steps().chain(path::released(&head.terms))) {
         let step = step.within(&call.record.tenant);
         let (globals, loaded) = {
             let state = replica.records.read();
