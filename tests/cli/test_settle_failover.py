@@ -23,10 +23,15 @@ class Outage:
         self.queue = Queue(box, self.nodes[0], "acme")
         box.env["SEMEL_ENDPOINT"] = ",".join(node.url for node in self.nodes)
         self.queue.hold_many(verdicts)
-        self.queue.save([row | {"verdict": "no_effect"} for row in self.queue.export()])
+        rows = self.queue.export()
+        self.queue.save([row | {"verdict": "no_effect"} for row in rows])
+        self.first_key = rows[0]["key"]
         self.leader = leader_of(self.nodes)
         self.survivor, self.third = (node for node in self.nodes if node is not self.leader)
         self.queue.node, self.verdicts = self.survivor, verdicts
+
+    def has_begun(self):
+        return "state" not in self.queue.call("get", self.first_key)
 
     def recover(self):
         """Returns how many verdicts are in effect."""
@@ -73,7 +78,7 @@ def test_the_console_gives_a_true_range_when_the_leader_dies(box, is_third_down)
     if is_third_down:
         outage.third.kill()
     # An election may interrupt the plan before its first verdict.
-    until(lambda: plan.apply() or "state" not in outage.queue.call("get", "order-0"), "the first verdict")
+    until(lambda: plan.apply() or outage.has_begun(), "the first verdict")
     outage.leader.kill()
     text = plan.ended()
     least, most = reported(text)
@@ -116,7 +121,7 @@ def test_the_command_gives_a_true_range_when_the_leader_dies(box, is_third_down)
         outage.third.kill()
     command = ["resolve", "--apply=f.csv.plan", "--timeout=1s"]
     run = box.spawn("apply", SEMEL, *command)
-    until(lambda: "state" not in outage.queue.call("get", "order-0"), "the first verdict")
+    until(outage.has_begun, "the first verdict")
     outage.leader.kill()
     reports = [run.log.read_text()] if run.wait() else []
     if is_third_down:
