@@ -16,7 +16,8 @@
 //! (`shared::call`), and print its answer for a person (`shared::show`), or unchanged with `--json`. A command that
 //! fails returns a `shared::failure::Failure`, which decides the exit status.
 //!
-//! To add a command, give it a variant of `Command`, an arm in `Command::run` and a place in `help::GROUPS`.
+//! To add a command, give it a variant of `Command`, an arm in `Command::run` and a place in `help::GROUPS`. If it has many
+//! flags, name the everyday ones in `help::EVERYDAY_FLAGS`.
 
 mod access;
 mod by_hand;
@@ -66,7 +67,7 @@ enum Command {
     Proxy(proxy::Proxy),
     /// Run a command at most once for a key, and replay its output afterwards.
     Run(run::Run),
-    /// Settle indeterminate records automatically, by asking a resolver or a receipts table.
+    /// Settle unknown outcomes automatically, by asking a resolver or a receipts table.
     Reconcile(reconcile::Reconcile),
     /// Test how any HTTP endpoint handles the Idempotency-Key header.
     Conformance(conformance::Conformance),
@@ -107,9 +108,9 @@ enum Command {
     List(records::List),
     /// Show the history of a record, oldest first.
     History(records::History),
-    /// Reserve an indeterminate record, so that nobody else resolves it meanwhile.
+    /// Reserve a held request, so that nobody else settles it meanwhile.
     Investigate(investigate::Investigate),
-    /// Settle one indeterminate record by hand, or many from a file.
+    /// Settle a held request by hand, or many from a file.
     Resolve(Box<resolve::Resolve>),
     /// Let a call go on that was stopped, is overdue or has diverged, or retry its optional steps.
     #[command(after_help = steer::CONTINUE_HELP)]
@@ -179,7 +180,7 @@ pub fn run() -> ExitCode {
     if let Some(status) = run::supervisor::run_if_requested() {
         return status;
     }
-    let matches = help::grouped(variables::checked(Cli::command())).get_matches();
+    let matches = help::matches(|| variables::checked(Cli::command()));
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match cli.command.run() {
         Ok(()) => ExitCode::SUCCESS,

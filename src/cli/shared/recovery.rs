@@ -11,7 +11,7 @@ use super::{
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Recovery")]
 pub(crate) struct Recovery {
-    /// What follows a failure or crash. hold: the key is blocked until it is resolved. resend: it can run again at
+    /// What follows a failure or crash. hold: the key is held until somebody settles it. resend: it can run again at
     /// once, for a provider that honours the downstream key. retry: it can run again once the attempt has ended, for
     /// work that is harmless to repeat. Default: the policy's, else hold.
     #[arg(long, value_name = "METHOD")]
