@@ -40,7 +40,7 @@ use self::{
     operate::{backup, cluster, doctor, health, maintain, node, policy, restore, setup},
     protect::{crash_test, dev, proxy, run},
     settle::{forget, reconcile, records, resolve, steer, support, wake},
-    shared::{failure::Failure, variables},
+    shared::{failure::Failure, given::Given, variables},
     tools::{bench, conformance, fingerprint, inspect, man, verify},
 };
 
@@ -182,9 +182,10 @@ pub fn run() -> ExitCode {
     }
     let matches = help::matches(|| variables::checked(Cli::command()));
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    match cli.command.run() {
+    let given = Given::of(&matches);
+    match given.check().and_then(|()| cli.command.run()) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => failure.report(),
+        Err(failure) => failure.report(&given),
     }
 }
 

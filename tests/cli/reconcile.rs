@@ -26,8 +26,8 @@ async fn a_question_is_spelled_like_get_and_its_answer_is_replayed() {
     let endpoint = Endpoint::start(|_, _| async { (200, COMPLETED.to_owned()) }).await;
     let reconcile = async |flags: &[&str]| shell.semel(&[&["reconcile", "--url", &endpoint.url], flags].concat()).await;
 
-    reconcile(&["--once", "--operation", "refund", "--operation", "payout"]).await.expect(0, "no open records");
-    reconcile(&["--once", "--service=*", "--older-than", "1h"]).await.expect(0, "no open records");
+    reconcile(&["--once", "--operation", "refund", "--operation", "payout"]).await.expect(0, "nothing to settle");
+    reconcile(&["--once", "--service=*", "--older-than", "1h"]).await.expect(0, "nothing to settle");
     reconcile(&["--dry-run", "--service=*", "--secret", "s3cret"]).await.expect(0, "1 completed (dry run");
     let get = shell.semel(&["get", "charge.create", "k", "--principal", "ann", "--json"]).await;
     let get: Value = serde_json::from_str(&get.stdout).unwrap();

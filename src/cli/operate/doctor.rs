@@ -91,6 +91,8 @@ pub(crate) enum Check {
     Copies,
     Issuers,
     Backup,
+    // Scripts know it by its old name, which it keeps in JSON.
+    #[value(name = "held", alias = "indeterminate")]
     Indeterminate,
     Upgrade,
 }
@@ -188,7 +190,9 @@ impl Doctor {
 pub(crate) fn text(rows: &[Row]) -> String {
     let mut text = String::new();
     for (at, Row { check, finding }) in rows.iter().enumerate() {
-        let [status, check] = [format!("{:?}", finding.status), format!("{check:?}")].map(|name| name.to_lowercase());
+        let status = format!("{:?}", finding.status).to_lowercase();
+        let check = check.to_possible_value().expect("every check can be skipped");
+        let check = check.get_name();
         text += &format!("{status:8}  {check:13}  {}\n", show::printable(&finding.summary));
         let is_repeated = rows.get(at + 1).is_some_and(|next| next.finding.advice == finding.advice);
         if let Some(advice) = finding.advice.as_ref().filter(|_| !is_repeated) {

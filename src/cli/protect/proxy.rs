@@ -35,7 +35,7 @@ use crate::cli::{
     shared::{
         args::{duration_s, url, urls},
         call::secret,
-        client::{Hangups, Restores, StopSignals, read_pem},
+        client::{Hangups, Restores, StopSignals, connect_lazy, read_pem},
         failure::Failure,
         logging::{self, Format, LogFlags},
         systemd,
@@ -292,7 +292,8 @@ impl Proxy {
             }
             (None, None) => {}
         }
-        store.connect_lazy().map_err(|error| Failure::Usage(error.to_string()))
+        let client = if node.is_some() { store.connect_lazy() } else { connect_lazy(store) };
+        client.map_err(|error| Failure::Usage(error.to_string()))
     }
 
     async fn serve(&self, config: Config, trust: Option<Trust>) -> Result<(), Failure> {
@@ -345,7 +346,7 @@ impl Proxy {
         systemd::stopping();
         if !serving.stop().await {
             tracing::warn!(
-                "some requests were not finished and recorded within drain_timeout_s; their keys become indeterminate"
+                "some requests were not finished and recorded within drain_timeout_s; their outcomes are unknown"
             );
         }
         if let Some((node, _)) = node {

@@ -1,4 +1,4 @@
-//! `semel reconcile`: settles open records by asking a resolver.
+//! `semel reconcile`: settles unknown outcomes by asking a resolver.
 
 mod exec;
 mod metrics;
@@ -34,7 +34,7 @@ use crate::cli::{
     operate::node,
     shared::{
         args::{Connection, duration_ms, local_actor, read_input},
-        client::{Hangups, Restores, StopSignals, builder, connect, failure, millis, read_pem},
+        client::{Hangups, Restores, StopSignals, builder, connect, connect_lazy, failure, millis, read_pem},
         failure::Failure,
         logging,
         logging::{Format, LogFlags},
@@ -97,7 +97,7 @@ pub(crate) struct Reconcile {
     /// The tenant. Default: the token's, or `default` without authentication.
     #[arg(long, env = "SEMEL_TENANT")]
     tenant: Option<String>,
-    /// Ask once about every open record, print the results and exit.
+    /// Ask once about every unknown outcome, print the results and exit.
     #[arg(long)]
     once: bool,
     /// Like --once, but change no record.
@@ -121,7 +121,7 @@ pub(crate) struct Reconcile {
     /// Most repeated questions per second that settle nothing. New records are not delayed. Default: 10.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), conflicts_with_all = ["once", "dry_run"])]
     rate: Option<u32>,
-    /// Skip records that have been open for less than this.
+    /// Skip records whose outcome has been unknown for less than this.
     #[arg(long, default_value = "0s", value_name = "DURATION", value_parser = duration_ms)]
     older_than: u32,
     /// Longest delay between two questions about one record. The shortest is 1s.
@@ -224,7 +224,7 @@ impl Reconcile {
             ));
         }
         let builder = builder(&self.connection, tenant)?.follow_restores(self.restores.follow_restores);
-        let client = if self.is_once() { connect(builder, &self.connection).await } else { builder.connect_lazy() };
+        let client = if self.is_once() { connect(builder, &self.connection).await } else { connect_lazy(builder) };
         let metrics = ReconcileMetrics::zeroed();
         let settler = Settler::new(&client.map_err(failure)?, resolver, self.options(Arc::clone(&metrics)));
         let mut settler = settler.services(services, self.adopt).resend(!self.no_resend && self.database().is_none());
@@ -250,9 +250,9 @@ impl Reconcile {
         };
         if self.log.format() == Format::Json {
             let metrics = server.as_ref().map(|server| tracing::field::display(server.address));
-            tracing::info!(endpoint = self.connection.endpoint, metrics, "settling open records");
+            tracing::info!(endpoint = self.connection.endpoint, metrics, "settling unknown outcomes");
         } else {
-            eprintln!("semel reconcile: settling open records at {}", self.connection.endpoint);
+            eprintln!("semel reconcile: settling unknown outcomes at {}", self.connection.endpoint);
             if let Some(server) = &server {
                 eprintln!("  metrics    http://{}/metrics", server.address);
             }
@@ -260,7 +260,7 @@ impl Reconcile {
         }
         tokio::select! {
             Err(error) = settler.run_reporting(|open| metrics.listed(open)) => Err(failure(error)),
-            never = systemd::supervise("settling open records", async || {}) => match never {},
+            never = systemd::supervise("settling unknown outcomes", async || {}) => match never {},
             never = log_progress(&metrics) => match never {},
         }
     }

@@ -17,12 +17,14 @@ use semel_runtime::{duration::Unit, text_file};
 
 use super::failure::Failure;
 
+pub(crate) const ENDPOINT_DEFAULT: &str = "http://127.0.0.1:7171";
+
 /// Which node, as whom, and how the answer is shown.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Connection")]
 pub(crate) struct Connection {
     /// URL of a node: http://HOST:PORT, or https://HOST:PORT with --ca. Separate several with commas.
-    #[arg(long, env = "SEMEL_ENDPOINT", default_value = "http://127.0.0.1:7171", value_name = "URL")]
+    #[arg(long, env = "SEMEL_ENDPOINT", default_value = ENDPOINT_DEFAULT, value_name = "URL")]
     pub(crate) endpoint: String,
     /// Access token, or @FILE to read it from a file.
     #[arg(long, env = "SEMEL_TOKEN", value_name = "TOKEN|@FILE", hide_env_values = true)]

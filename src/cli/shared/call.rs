@@ -7,6 +7,7 @@ mod endpoint;
 mod many;
 
 use std::{
+    io::{self, IsTerminal},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
@@ -30,7 +31,7 @@ use semel_storage::{
 };
 use tokio::time::{Instant, timeout};
 
-use super::{args::Connection, failure::Failure};
+use super::{args::Connection, failure::Failure, show};
 
 /// How long a download may stall.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -243,6 +244,8 @@ impl Node {
     fn call(&self, method: Method, path: &str, body: Bytes, wait_ms: u32) -> Result<Answer, Failure> {
         run(async {
             let (began, limit) = (Instant::now(), self.limit + Duration::from_millis(wait_ms.into()));
+            // Scripts are told only if the call fails in the end.
+            let mut must_announce = io::stderr().is_terminal();
             loop {
                 let response = self.once(&method, path, &body, limit).await?;
                 let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
@@ -256,6 +259,10 @@ impl Node {
                 let left = self.timeout.saturating_sub(began.elapsed());
                 if left.is_zero() {
                     return Err(Failure::Unavailable { problem: answer.json, as_json: self.as_json });
+                }
+                if std::mem::take(&mut must_announce) {
+                    let detail = show::printable(&show::member(&answer.json, "detail"));
+                    eprintln!("semel: unavailable: {detail}; trying again until --timeout is over");
                 }
                 self.advance();
                 // The last try is at the deadline, even if Retry-After is later.

@@ -1,7 +1,7 @@
 //! The client library as the long-running commands use it: built from the connection flags.
 
 use std::{
-    io::{self, IsTerminal},
+    io::{self, IsTerminal, Write},
     path::Path,
     time::Duration,
 };
@@ -17,7 +17,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{args::Connection, failure::Failure, show::printable};
+use super::{args::Connection, failure::Failure, given::START_A_NODE, show::printable};
 
 /// `--timeout 0s` means "do not retry", and one try still needs time.
 const DEADLINE_MIN: Duration = Duration::from_secs(1);
@@ -62,16 +62,50 @@ pub(crate) fn builder(connection: &Connection, tenant: Option<&str>) -> Result<B
 pub(crate) async fn connect(builder: Builder, connection: &Connection) -> Result<Client, Error> {
     const RETRY_DELAY: Duration = Duration::from_millis(250);
     let deadline = Instant::now() + millis(connection.timeout);
+    let mut is_announced = false;
     loop {
         match builder.clone().connect().await {
-            Err(Error::Unreachable { .. }) if Instant::now() < deadline => sleep(RETRY_DELAY).await,
+            Err(error @ Error::Unreachable { .. }) if Instant::now() < deadline => {
+                if !std::mem::replace(&mut is_announced, true) {
+                    let (error, limit) = (printable(&error.to_string()), duration_text(connection.timeout));
+                    let _ = writeln!(io::stderr(), "semel: {error}; trying for up to {limit} (--timeout)");
+                }
+                sleep(RETRY_DELAY).await;
+            }
             connected => return connected,
         }
     }
 }
 
+/// For a service that may start before Semel. It warns at once if no node is there.
+pub(crate) fn connect_lazy(builder: Builder) -> Result<Client, Error> {
+    let client = builder.clone().connect_lazy()?;
+    tokio::spawn(async move {
+        if let Err(error @ Error::Unreachable { .. }) = builder.connect().await {
+            tracing::warn!("{error}; trying again as needed. {START_A_NODE}");
+        }
+    });
+    Ok(client)
+}
+
 pub(crate) fn millis(ms: u32) -> Duration {
     Duration::from_millis(ms.into())
+}
+
+/// Milliseconds as a flag takes them, such as `10m`.
+pub(crate) fn duration_text(ms: u32) -> String {
+    let units = [(3_600_000, "h"), (60_000, "m"), (1000, "s")];
+    let (length, unit) =
+        units.into_iter().find(|(length, _)| ms > 0 && ms.is_multiple_of(*length)).unwrap_or((1, "ms"));
+    format!("{}{unit}", ms / length)
+}
+
+/// Makes a time-out tell how long the whole call has taken. The client reports only one of its tries.
+pub(crate) fn since(started: Instant, mut error: Error) -> Error {
+    if let Error::TimedOut { waited_ms } = &mut error {
+        *waited_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+    }
+    error
 }
 
 /// Gives an error of the client the message and exit status that it has in the other commands.

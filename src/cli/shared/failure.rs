@@ -8,7 +8,10 @@ use semel_core::{
 };
 use semel_records::rules::admin::token::NO_SUCH_TOKEN;
 
-use super::show::{self, printable};
+use super::{
+    given::{Given, token_refusal},
+    show::{self, printable},
+};
 
 /// Why a command isn't done.
 #[derive(Debug)]
@@ -45,13 +48,19 @@ impl From<anyhow::Error> for Failure {
 
 impl Failure {
     /// Says it, and gives the exit status.
-    pub(crate) fn report(self) -> ExitCode {
+    pub(crate) fn report(self, given: &Given) -> ExitCode {
         match &self {
             Failure::Refused { problem, as_json } | Failure::Unavailable { problem, as_json } => {
                 if *as_json {
                     println!("{}", show::json(&problem.to_text()));
                 }
-                eprintln!("{}", refusal_text(problem));
+                match token_refusal(problem, given.token.as_deref()) {
+                    Some((cause, advice)) => eprintln!("semel: {cause}\n  {advice}"),
+                    None => eprintln!("{}", refusal_text(problem)),
+                }
+            }
+            Failure::Unreachable(text) if let Some(advice) = given.if_unreachable => {
+                print_error(&format!("{text}\n{advice}"));
             }
             Failure::Usage(text) | Failure::Unreachable(text) => print_error(text),
             Failure::Differ => {}
@@ -167,7 +176,7 @@ fn advice(code: &str) -> Option<&'static str> {
         "outcome_too_large" => "Raise outcome_bytes_max, or set oversize=digest_only, with `semel policy set`.",
         "request_too_large" => "Store large data elsewhere and record a reference to it.",
         "quota_exceeded" => {
-            "Resolve indeterminate records, wait for records to expire, or raise the quota with `semel policy set`."
+            "Settle held requests, wait for records to expire, or raise the quota with `semel policy set`."
         }
         "rate_limited" | "unavailable" => "Try again shortly; nothing was changed.",
         "result_unknown" => {

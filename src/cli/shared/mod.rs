@@ -6,6 +6,7 @@ pub(super) mod call;
 pub(super) mod client;
 pub(super) mod endpoints;
 pub(super) mod failure;
+pub(super) mod given;
 pub(super) mod jobs;
 mod log_filter;
 pub(super) mod logging;
@@ -14,6 +15,7 @@ pub(super) mod recovery;
 pub(super) mod show;
 pub(super) mod standing;
 pub(super) mod stored_name;
+pub(super) mod suggest;
 pub(super) mod systemd;
 #[cfg(feature = "otel")]
 pub(super) mod traces;

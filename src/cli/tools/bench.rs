@@ -22,6 +22,7 @@ use crate::cli::{
     shared::{
         args::{Connection, duration_ms},
         call::secret,
+        client,
         failure::Failure,
     },
 };
@@ -77,7 +78,7 @@ impl Bench {
     }
 
     async fn drive(self) -> Result<(), Failure> {
-        let client = self.client()?;
+        let client = self.client().await?;
         // The first call finds the node and opens the tenant; what it takes is not the rate.
         cycle(&client, &self).await.map_err(said)?;
         let ends = Arc::new(AtomicBool::new(false));
@@ -114,7 +115,7 @@ impl Bench {
         Ok(())
     }
 
-    fn client(&self) -> Result<Client, Failure> {
+    async fn client(&self) -> Result<Client, Failure> {
         let connection = &self.connection;
         let mut builder = Client::builder().endpoints(connection.urls());
         if let Some(token) = &connection.token {
@@ -132,7 +133,7 @@ impl Bench {
         if connection.insecure_plaintext_clients {
             builder = builder.insecure_plaintext();
         }
-        builder.connect_lazy().map_err(|error| Failure::Usage(error.to_string()))
+        client::connect(builder, connection).await.map_err(client::failure)
     }
 
     fn report(&self, rate: f64, latencies: &[u32]) {

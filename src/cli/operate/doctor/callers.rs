@@ -81,10 +81,10 @@ fn advice(cause: Cause) -> &'static str {
         Cause::TenantClosed => "The caller's tenant is closed for good. Stop the caller, or give it another tenant.",
         Cause::Quarantine => "Keys are held after a restore or rollback. Follow docs/operations/restore.md.",
         Cause::QuotaExceeded => "Raise records_max or bytes_max with `semel policy set`.",
-        Cause::IndeterminateMax => "Resolve indeterminate records, or raise indeterminate_max with `semel policy set`.",
-        Cause::KeyHeld => "Run `semel list --state indeterminate`, then `semel resolve`.",
+        Cause::IndeterminateMax => "Settle held requests, or raise `indeterminate_max` with `semel policy set`.",
+        Cause::KeyHeld => "Run `semel list --needs-person`, and settle those requests with `semel resolve`.",
         Cause::RateLimited | Cause::Overloaded => "Look for a retry loop, or raise the limit that the log names.",
-        Cause::HandlerFailed => "Check the application and its providers, then `semel list --state indeterminate`.",
+        Cause::HandlerFailed => "Check the application and its providers, then `semel list --needs-person`.",
         Cause::UpstreamUnreachable => "Check the upstream and auth_url. The proxy's log has the error.",
         Cause::StoreUnreachable => "Check the nodes, the network, and the proxy's --endpoint and --ca.",
         Cause::ClusterChanged => {

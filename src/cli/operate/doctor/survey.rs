@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, thread, time::Duration};
 use semel_core::{json::Json, refusal::Obstacle};
 
 use super::samples::Samples;
-use crate::cli::shared::{args::Connection, call::Node, client::millis, failure::Failure, show::member};
+use crate::cli::shared::{args::Connection, call::Node, client::millis, failure::Failure, given, show::member};
 
 /// Each address is probed by a thread of its own.
 pub(super) const ADDRESSES_MAX: usize = 64;
@@ -30,10 +30,11 @@ impl Probe {
             Ok(node) => node,
             Err(failure) => return Self::silent(endpoint, failure.summary()),
         };
+        let summary = |failure: Failure| given::summary(&failure, connection);
         let status = match node.get("/v1/status") {
             Ok(answer) if answer.json.member("node_id").is_some() => Ok(answer.json),
             Err(Failure::Unreachable(why)) => return Self::silent(endpoint, why),
-            Err(failure) if !failure.summary().starts_with("not_found") => Err(failure.summary()),
+            Err(failure) if !failure.summary().starts_with("not_found") => Err(summary(failure)),
             _ => return Self::silent(endpoint, format!("{endpoint} is not a node's admin port")),
         };
         let ready = node.get_text("/readyz");
@@ -44,7 +45,7 @@ impl Probe {
             status,
             obstacle: ready.as_ref().err().and_then(Failure::obstacle),
             ready: ready.map(drop).map_err(|failure| failure.summary()),
-            metrics: node.get_text("/metrics").map(Samples).map_err(|failure| failure.summary()),
+            metrics: node.get_text("/metrics").map(Samples).map_err(summary),
             clock_ahead_s: node.clock_ahead_s(),
         }
     }

@@ -16,6 +16,7 @@ use crate::cli::shared::{
     args::{Connection, Members, url},
     call::Node,
     failure::Failure,
+    given,
     show::member,
 };
 
@@ -38,7 +39,11 @@ pub(super) fn check(survey: &Survey, endpoint: Option<&str>, now: Time, warning_
                 Failure::Usage(_) => "Pass the client port's CA with --ca, or its URL with --endpoint.",
                 _ => "Pass a client port's URL with --endpoint.",
             };
-            return vec![Finding::new(Unknown, format!("not checked: {}", failure.summary()), advice)];
+            return vec![Finding::new(
+                Unknown,
+                format!("not checked: {}", given::summary(&failure, &survey.connection)),
+                advice,
+            )];
         }
     };
     tokens.sort();

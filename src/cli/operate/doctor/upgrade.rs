@@ -15,7 +15,7 @@ use super::{
 };
 use semel_api::service::describe::advice::quoted;
 
-use crate::cli::shared::{args::Members, failure::Failure, show::member};
+use crate::cli::shared::{args::Members, failure::Failure, given, show::member};
 
 /// Further groups of requests are only counted.
 const NAMED_MAX: usize = 20;
@@ -54,7 +54,8 @@ fn status(survey: &Survey) -> Result<Json, Finding> {
             "unauthenticated" | "forbidden" => PASS_TOKEN,
             _ => "Run this again once the other checks pass.",
         };
-        finding = Finding::new(Unknown, format!("not checked: {}", failure.summary()), advice);
+        finding =
+            Finding::new(Unknown, format!("not checked: {}", given::summary(&failure, &survey.connection)), advice);
     }
     Err(finding)
 }

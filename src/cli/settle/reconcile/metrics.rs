@@ -39,7 +39,7 @@ semel_runtime::declare_metrics! {
     resolver_seconds: Histogram = Histogram::new(exponential_buckets(0.001, 2.0, 16)),
         "semel_reconcile_resolver_seconds", "Time that the resolver took for a question";
     open_records: Gauge = Gauge::default(),
-        "semel_reconcile_open_records", "Indeterminate and abandoned records found by the last complete scan";
+        "semel_reconcile_open_records", "Records with an unknown outcome, and abandoned ones, found by the last complete scan";
     last_scan: Gauge = Gauge::default(),
         "semel_reconcile_last_scan_timestamp_seconds", "Unix time at which the last complete scan ended";
 }
@@ -86,7 +86,7 @@ impl ReconcileMetrics {
     pub(super) fn totals(&self) -> String {
         let counts = result_names().map(|result| (self.counter(result).get(), result)).filter(|(count, _)| *count > 0);
         let parts: Vec<String> = counts.map(|(count, result)| format!("{count} {result}")).collect();
-        if parts.is_empty() { "no open records".to_owned() } else { parts.join(", ") }
+        if parts.is_empty() { "nothing to settle".to_owned() } else { parts.join(", ") }
     }
 }
 
