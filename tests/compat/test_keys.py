@@ -106,6 +106,9 @@ def new_key_failures(programs, name, node, one_in):
         elif records or "records" in case:
             then, now = derived(case.get("records", []), case["claims"]), derived(records, claims)
             only_then, only_now = ([one for one in a if one not in b] for a, b in ((then, now), (now, then)))
+            if name == "claim":
+                # Since 0.8.0, `semel claim` also reserves the name that a route would give the key.
+                only_now = [one for one in only_now if not one.startswith("former")]
             if only_then or only_now:
                 yield report(request, {f"only in {LAST}": only_then, "only today": only_now})
 

@@ -16,7 +16,7 @@ use crate::cli::shared::{
     call::Node,
     failure::Failure,
     recovery::Recovery,
-    show, stored_name,
+    show, stored_name, suggest,
 };
 
 #[derive(Debug, Args)]
@@ -27,7 +27,8 @@ use crate::cli::shared::{
   semel claim charge order-7 --request order-7.json --wait 10s
   semel claim charge order-7 --on-failure resend --resend-for 23h
 
---on-failure also takes receipt, for code that commits a receipt together with its effect.")]
+--on-failure also takes receipt, for code that commits a receipt together with its effect. The claim also blocks the \
+name that middleware, the proxy and durable functions give the key, so --principal takes the user's id for all of them.")]
 pub(crate) struct Claim {
     #[command(flatten)]
     record: RecordName,
@@ -92,6 +93,7 @@ impl Claim {
                 members.value("request", request);
             }
         }
+        stored_name::reserve_other_spellings(&self.record, &mut members);
         members.texts("ignore", &self.ignore);
         members.text("attempt_id", &attempt.hyphenated());
         members.opt_number("lease_ms", self.lease);
@@ -112,15 +114,16 @@ impl Claim {
         let answer = Node::of(&self.connection)?.post("/v1/claim", &body, self.wait.unwrap_or(0))?;
         print(&self.connection, &answer);
         let member = |name| show::member(&answer.json, name);
+        let command = |verb, flags: &str| suggest::about(verb, &self.record, flags, &self.connection);
         let next = match member("answer").as_str() {
             "new" => {
                 let fence = member("fence");
                 // A recovering attempt is begun from its grant, but `begin` still checks the resend window.
                 let recovering = member("recovering") == "true";
                 let must_begin = member("phase") == "staged" || recovering && self.staged;
-                let verb = if must_begin { "semel begin" } else { "semel complete" };
+                let next = command(if must_begin { "begin" } else { "complete" }, &format!(" --fence {fence}"));
                 let earlier = if recovering { "An earlier attempt may have taken effect. " } else { "" };
-                format!("{earlier}You own the key until the lease expires. Next: {verb} OP KEY --fence {fence}")
+                format!("{earlier}You own the key until the lease expires. Next: {next}")
             }
             "in_progress" => {
                 "Another attempt is in progress, or the next is not due yet. Retry later, or use --wait 10s.".to_owned()
@@ -131,9 +134,10 @@ impl Claim {
                      unchanged. Use another key only for a request that should take effect as well."
                     .to_owned()
             }
-            "indeterminate" => "The outcome is unknown. Don't run the request again. Check what happened, then: \
-                     semel resolve OP KEY"
-                .to_owned(),
+            "indeterminate" => format!(
+                "The outcome is unknown. Don't run the request again. To see how to settle it: {}",
+                command("get", "")
+            ),
             "expired" if member("reason") == "cancelled" => "The key was cancelled. Don't run the request.".to_owned(),
             "expired" => {
                 "The key has expired: there is no outcome to replay, and the request must not run again.".to_owned()

@@ -1,5 +1,6 @@
 //! Finds the name under which a record is stored. The proxy and the middleware fold a route's path and hash its user's id.
 
+use semel_api::service::identity::users::looks_hashed;
 use semel_core::{id::hex, json::Json, routes};
 use sha2::{Digest, Sha256};
 
@@ -22,6 +23,26 @@ pub(crate) fn find_history(connection: &Connection, given: RecordName) -> Result
     }
     let has_events = |answer: &Json| matches!(answer.member("events"), Some(Json::Array(events)) if !events.is_empty());
     Ok(first(connection, &given, "/v1/history", has_events)?.unwrap_or(given))
+}
+
+/// Makes a claim of `given` also cover the names that a route or a durable function derives from it. The record keeps
+/// the given name, which is the one that an SDK's `run` uses. So an imported key is found, whatever code serves its retry.
+pub(crate) fn reserve_other_spellings(given: &RecordName, claim: &mut Members) {
+    // Listing the hash of a hash would declare that it is a user's readable id, and so hide the record from its user.
+    let is_hashed = given.principal.as_deref().is_some_and(looks_hashed);
+    let others = spellings(given).into_iter().skip(1).filter(|name| !is_hashed || name.principal == given.principal);
+    let former = |name: RecordName| {
+        let mut former = Members::default();
+        former.text("operation", &name.operation);
+        former.opt_text("principal", name.principal.as_deref());
+        former.text("key", &name.key);
+        former.flag("optional", true);
+        former.json()
+    };
+    let formerly: Vec<_> = others.map(former).collect();
+    if !formerly.is_empty() {
+        claim.value("formerly", Json::Array(formerly));
+    }
 }
 
 /// The first spelling for which the call at `path` finds something. A name with one spelling needs no call.
