@@ -52,8 +52,8 @@ async fn a_failure_blocks_the_key_unless_it_means_no_effect() {
     ended(run(&shell, "k", &["--no-effect-status", "3,7"], script)).await.expect(7, "can run again");
     until("what it left running is killed", async || shell.has_ended("pid")).await;
     shell.semel(&["run", "charge.create", "k", "--", "./missing"]).await.expect(127, "can run again");
-    ended(run(&shell, "k", &["--no-effect-status", "3"], script)).await.expect(7, "now indeterminate");
-    ended(run(&shell, "k", &[], script)).await.expect(69, "semel resolve charge.create k --no-effect");
+    ended(run(&shell, "k", &["--no-effect-status", "3"], script)).await.expect(7, "the key is held");
+    ended(run(&shell, "k", &[], script)).await.expect(69, "semel resolve charge.create k --version");
     let pass = Reconciler::new(&client, "test").pass(&async |_| Finding::no_effect("not found")).await.unwrap();
     assert_eq!(pass.owner_may_act, 1, "a request of the command may be in flight");
     ended(run(&shell, "other", &["--no-effect-status", "0"], script)).await.expect(2, "1 to 255");

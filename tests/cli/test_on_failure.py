@@ -35,7 +35,7 @@ def test_a_failed_job_runs_again(cli, flags, policy):
 
 def test_a_later_run_cannot_loosen_hold(cli):
     cli.policy("on_failure=retry")
-    assert "now indeterminate" in cli.run(FAILS_ONCE, "--on-failure=hold", status=1).stderr
+    assert "the key is held" in cli.run(FAILS_ONCE, "--on-failure=hold", status=1).stderr
     cli.run(FAILS_ONCE, status=69)
 
 

@@ -63,7 +63,7 @@ KINDS = [
     # What an answer reflects: a tick more or less is nothing that the page speaks of.
     (re.compile(r'(\bindex"?:? *"?)\d+'), r"\1<index>"),
     (re.compile(r"(retry after\s+)\d+(\.\d+)? (ms|s)\b"), r"\1<wait>"),
-    (re.compile(r"\bfor \d+ (ms|s)\b|\b\d+(\.\d+)? (ms|s) (left|ago)\b"), "<duration>"),
+    (re.compile(r"\b(for|key in) \d+ (ms|s)\b|\b\d+(\.\d+)? (ms|s) (left|ago)\b"), "<duration>"),
 ]
 POSITION = re.compile(
     r'(\\?"(?:fence|version)\\?":\\?")(\d+)(\\?")|(\b(?:fence|version)[ =]+)(\d+)\b|(--(?:fence|version) )(\d+)\b'

@@ -14,14 +14,16 @@ use std::{
     io::{self, Write},
     os::unix::{ffi::OsStrExt, process::ExitStatusExt},
     process::ExitStatus,
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use anyhow::Context;
 use clap::Args;
 use semel_client::{Claim, Client, Error, Former, Found, OnFailure, Operation};
 use semel_core::{fingerprint::Fingerprint, limits::WINDOW_S_LIMIT, refusal::Code};
+use semel_proto::v1;
 use sha2::{Digest, Sha256};
+use tokio::time::Instant;
 
 use self::{
     input::Input,
@@ -30,15 +32,16 @@ use self::{
 };
 use crate::cli::shared::{
     args::{Connection, RecordName, duration_ms, duration_s, evidence_window_s, pair},
-    client::{StopSignals, builder, connect, failure, millis},
+    client::{StopSignals, builder, connect, duration_text, failure, millis, since},
     failure::Failure,
     recovery::Recovery,
     show::printable,
+    suggest,
 };
 
 // Exit statuses, from sysexits.h and the shell.
 const CONFLICT: i32 = 65;
-const INDETERMINATE: i32 = 69;
+const HELD: i32 = 69;
 const OUTPUT_INCOMPLETE: i32 = 73;
 const UNRECORDED: i32 = 74;
 const IN_PROGRESS: i32 = 75;
@@ -60,14 +63,14 @@ const REPORT_QUIETLY: Duration = Duration::from_secs(15);
   semel run migrate 0042 --wait 10m --no-effect-status 3 -- ./migrate.sh 0042
   semel run sync 2030-01-31 --on-failure retry -- rsync -a data/ backup/
 
-If the command exits with 0, its output is recorded and later runs replay it. Any other end leaves the key \
-indeterminate, and --on-failure decides whether it can run again. The command receives SEMEL_DOWNSTREAM_KEY, \
+If the command exits with 0, its output is recorded and later runs replay it. After any other end its outcome is \
+unknown, and the key is held unless --on-failure lets it run again. The command receives SEMEL_DOWNSTREAM_KEY, \
 SEMEL_DOWNSTREAM_UUID, SEMEL_FENCE, SEMEL_ATTEMPT and SEMEL_RECOVERING.
 
 Exit status: the command's own if it ran, otherwise
    0  it succeeded earlier
   65  the key was used for another command, or for input that may differ
-  69  an earlier run is indeterminate
+  69  the key is held, because the outcome of an earlier run is unknown
   73  it succeeded, but its output is truncated or could not be written
   74  it succeeded, but that could not be recorded
   75  another run is in progress, or the next attempt is not due yet
@@ -134,12 +137,6 @@ fn uncompared_input() -> i32 {
     CONFLICT
 }
 
-/// Quotes a word for a command that the user can paste.
-fn quoted(word: &str) -> String {
-    let is_plain = !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "._-/:".contains(c));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
-}
-
 /// The status as a shell reports it.
 fn shell_status(status: ExitStatus) -> i32 {
     status.code().unwrap_or_else(|| SIGNAL_BASE + status.signal().unwrap_or_default())
@@ -174,7 +171,8 @@ impl Run {
         }
         let client = connect(builder, &self.connection).await.map_err(failure)?;
         let input = if self.identity.is_none() { Input::look().await } else { Input::default() };
-        let (_, found) = self.operation(&client, input)?.claim_located().await.map_err(failure)?;
+        let (operation, started) = (self.operation(&client, input)?, Instant::now());
+        let (record, found) = operation.claim_located().await.map_err(|error| failure(since(started, error)))?;
         Ok(match found {
             Found::New(claim) => return self.execute(&client, claim, input).await,
             Found::Completed(outcome) if input.may_differ(Some(&outcome)) => uncompared_input(),
@@ -198,9 +196,12 @@ impl Run {
                 IN_PROGRESS
             }
             Found::Indeterminate(open) => {
-                note(&format!("not run: an earlier run is indeterminate ({})", open.reason));
-                self.explain_resolving();
-                INDETERMINATE
+                note(&format!(
+                    "not run: the key is held, because an earlier run's outcome is unknown ({})",
+                    open.reason
+                ));
+                self.explain_settling(Some(&client), record).await;
+                HELD
             }
         })
     }
@@ -263,7 +264,8 @@ impl Run {
         if claim.recovering() && input.may_differ(None) {
             note("warning: standard input can't be compared with the earlier attempt's, and may differ");
         }
-        if let Err(error) = claim.begin().await {
+        let started = Instant::now();
+        if let Err(error) = claim.begin().await.map_err(|error| since(started, error)) {
             if matches!(error, Error::Cancelled) {
                 return Ok(cancelled());
             }
@@ -294,6 +296,7 @@ impl Run {
 
     async fn complete(&self, client: &Client, claim: Claim, job: Job, recorded: Recorded) -> i32 {
         let (method, stop) = (claim.on_failure(), StopSignals::install().ok());
+        let (record, started) = (claim.record(), Instant::now());
         let result = claim.complete_or(recorded.outcome, output::omitted).await;
         let is_too_large = matches!(result, Ok(false));
         if let Err(Error::Unrecorded { source, .. }) = result {
@@ -301,10 +304,11 @@ impl Run {
             let backlog = client.backlog();
             if backlog.outcomes_recorded == 0 {
                 let why = match backlog.outcomes_refused {
-                    0 => source.to_string(),
+                    0 => since(started, *source).to_string(),
                     _ => "the key has since been resolved, run again or lost in a restore".to_owned(),
                 };
-                self.explain_failure(&format!("the command succeeded, but that could not be recorded: {why}"), method);
+                let reason = format!("the command succeeded, but that could not be recorded: {why}");
+                self.explain_failure(&reason, method, None, record).await;
                 return UNRECORDED;
             }
         }
@@ -320,10 +324,10 @@ impl Run {
         if client.backlog().reports == 0 {
             return false;
         }
-        let limit = millis(self.drain_timeout);
-        note(&format!("the result is not recorded yet; trying for up to {limit:?} (--drain-timeout)"));
+        let limit = duration_text(self.drain_timeout);
+        note(&format!("the result is not recorded yet; trying for up to {limit} (--drain-timeout)"));
         tokio::select! {
-            is_drained = client.close_within(limit) => is_drained,
+            is_drained = client.close_within(millis(self.drain_timeout)) => is_drained,
             Some(_) = async { Some(stop?.next().await) } => false,
         }
     }
@@ -362,7 +366,7 @@ impl Run {
                 (SIGNAL_BASE + libc::SIGKILL, "the command was killed because its supervisor process died".into())
             }
         };
-        let method = claim.on_failure();
+        let (method, record) = (claim.on_failure(), claim.record());
         let reported =
             if tree::IS_COMPLETE { claim.fail(&reason).await } else { claim.suspend_in_flight(&reason).await };
         if let Some(stop) = stop {
@@ -372,45 +376,63 @@ impl Run {
             Err(error) if error.code() == Some(Code::StaleFence) => {
                 note(&format!("{reason}; the key has since been resolved or run again"));
             }
-            _ => self.explain_failure(&reason, method),
+            _ => self.explain_failure(&reason, method, reported.is_ok().then_some(client), record).await,
         }
         status
     }
 
     async fn release(&self, client: &Client, claim: Claim, reason: &str) {
-        let (recovering, method) = (claim.recovering(), claim.on_failure());
-        let stop = StopSignals::install().ok();
-        let released = claim.release(reason).await;
+        let (recovering, method, record) = (claim.recovering(), claim.on_failure(), claim.record());
+        let (stop, started) = (StopSignals::install().ok(), Instant::now());
+        let released = claim.release(reason).await.map_err(|error| since(started, error));
         let is_late = self.drain(client, stop).await;
         match released {
             Err(_) if is_late => note(&format!("{reason}; Semel has been told")),
             Ok(()) if recovering => {
-                self.explain_failure(&format!("{reason}, but an earlier run may have acted"), method)
+                let reason = format!("{reason}, but an earlier run may have acted");
+                self.explain_failure(&reason, method, Some(client), record).await;
             }
             Ok(()) => note(&format!("{reason}; the key can run again")),
             Err(error) => {
                 note(&format!("{reason}, but the key could not be freed: {error}"));
-                self.explain_resolving();
+                self.explain_settling(None, record).await;
             }
         }
     }
 
-    fn explain_failure(&self, reason: &str, method: Option<OnFailure>) {
+    async fn explain_failure(
+        &self,
+        reason: &str,
+        method: Option<OnFailure>,
+        client: Option<&Client>,
+        record: v1::RecordId,
+    ) {
         if let Some(method) = method.filter(|method| *method != OnFailure::Hold) {
             note(&format!("{reason}; the same command may run again (on_failure is {method})"));
         } else {
-            note(&format!("{reason}; the key is now indeterminate"));
-            self.explain_resolving();
+            note(&format!("{reason}; its outcome is unknown, so the key is held"));
+            self.explain_settling(client, record).await;
         }
     }
 
-    fn explain_resolving(&self) {
-        let RecordName { operation, key, tenant, principal } = &self.record;
-        let mut resolve = format!("semel resolve {} {}", quoted(operation), quoted(key));
-        for (flag, value) in [("--tenant", tenant), ("--principal", principal)] {
-            resolve.extend(value.as_ref().map(|value| format!(" {flag} {}", quoted(value))));
-        }
-        note(&format!("if it took effect: {resolve} --completed /dev/null --evidence TEXT"));
-        note(&format!("if it did not:     {resolve} --no-effect --evidence TEXT"));
+    /// Suggests both verdicts. They carry the record's version, so that one from an old log can't settle a later run.
+    /// `client` is None if Semel has just failed to respond.
+    async fn explain_settling(&self, client: Option<&Client>, record: v1::RecordId) {
+        // With --formerly, the record may have another name than the one that was given.
+        let (operation, key) = (record.operation.clone(), record.key.clone());
+        let name = RecordName { operation, key, ..self.record.clone() };
+        let command = |verb, flags: &str| suggest::about(verb, &name, flags, &self.connection);
+        let request = v1::GetRequest { record: Some(record), ..v1::GetRequest::default() };
+        let found = async { client?.get(request).await.ok() }.await;
+        let Some(held) = found.filter(|found| found.state() == v1::State::Indeterminate) else {
+            return note(&format!("to see how to settle it: {}", command("get", "")));
+        };
+        let resolve = |verdict| command("resolve", &format!(" --version {} {verdict}", held.version));
+        let completed = resolve("--completed - --evidence 'it took effect'");
+        note(&format!("if it took effect, store what later runs print: echo done | {completed}"));
+        let until = held.may_act_until.and_then(|until| SystemTime::try_from(until).ok());
+        let left = until.and_then(|until| until.duration_since(SystemTime::now()).ok());
+        let when = left.map(|left| format!(" in {} s", left.as_secs() + 1)).unwrap_or_default();
+        note(&format!("if it did not, free the key{when}: {}", resolve("--no-effect --evidence 'it had no effect'")));
     }
 }
