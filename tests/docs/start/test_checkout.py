@@ -1,10 +1,11 @@
 """The checkouts of the languages and the proxy work as written, and so does the README. checkout.py reads the pages."""
 
+import re
 from itertools import groupby
 
 import pytest
 from checkout import CHECKOUT, OUTLINE, PAGES, QUICK, Reader, outline, sections
-from kit import ROOT
+from kit import ROOT, until
 from kit.manual import blocks, marked
 
 README = ROOT / "README.md"
@@ -35,11 +36,21 @@ def test_from_installing_to_a_passing_crash_test(box, name):
         reader.follow(block)
 
 
-def test_the_readme_runs_a_key_once(box):
+@pytest.mark.parametrize("order", ["readme try readme try", "try readme try readme"])
+def test_the_readme_and_the_commands_that_dev_prints_work_in_either_order(box, order):
     reader, [first] = Reader(box), marked("first-run", README)
     reader.start_node()
     assert first.text.count("semel run") == 2
-    reader.follow(first)
+    [repository], log = reader.run("pwd"), box.dir / "semel/semel.log"
+    until(lambda: "Ctrl-C" in log.read_text(), "the welcome")
+    [trial], printed = re.findall(r"^  (\S.*)", log.read_text().partition("\nTry")[2], re.M), []
+    for step in order.split():
+        if step == "try":
+            printed.append(reader.run(trial))
+        else:
+            reader.run(f"cd '{repository}'")
+            reader.follow(first)
+    assert printed[0] == printed[1] != []
 
 
 def test_the_readme_quotes_code_that_is_run():

@@ -7,6 +7,8 @@ mod layout;
 mod parent;
 mod watching;
 
+use std::{net::SocketAddr, path::Path};
+
 use anyhow::Context;
 use clap::Args;
 use layout::{Layout, Node};
@@ -26,7 +28,7 @@ use crate::cli::{
         token::kept_or_drawn,
     },
     operate::node::{self, NodeFlags},
-    shared::{failure::Failure, logging},
+    shared::{args::ENDPOINT_DEFAULT, failure::Failure, logging, suggest},
 };
 
 #[derive(Debug, Args)]
@@ -48,8 +50,8 @@ use crate::cli::{
 Needs no configuration. Authentication is off, so it listens on loopback only. Ctrl-C stops it, and its data is kept \
 for the next start. Set SEMEL_LOG=debug for more logging.
 
-With --nodes 3, each node is a separate process. Node 1 uses the --listen port, node 2 that port + 10, and node 3 \
-that port + 20. A node's peer port is its client port + 1, and its admin port + 2. nodes.json in the data directory \
+A node's peer port is its client port + 1, and its admin port + 2. With --nodes 3, each node is a separate process. \
+Node 1 uses the --listen port, node 2 that port + 10, and node 3 that port + 20. nodes.json in the data directory \
 lists process ids and addresses. Nodes that exit are restarted only with --respawn.")]
 pub(crate) struct Dev {
     #[command(flatten)]
@@ -92,6 +94,21 @@ pub(crate) fn with_small_log(mut config: Config) -> Config {
     config
 }
 
+/// Puts the peer and admin ports after the client port, unless they are given. They stay on loopback.
+fn with_following_ports(mut overrides: Overrides) -> Overrides {
+    let Some(listen) = overrides.listen.clone() else { return overrides };
+    let Some(port) = listen.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok()) else { return overrides };
+    let ip = listen.parse::<SocketAddr>().ok().map(|address| address.ip()).filter(|ip| ip.is_loopback());
+    let after = |distance| {
+        // With port 0, the system picks one.
+        let port = port.checked_add(distance).filter(|_| port != 0).unwrap_or(0);
+        SocketAddr::new(ip.unwrap_or([127, 0, 0, 1].into()), port).to_string()
+    };
+    overrides.peer_listen.get_or_insert_with(|| after(1));
+    overrides.admin_listen.get_or_insert_with(|| after(2));
+    overrides
+}
+
 impl Dev {
     pub(crate) fn run(mut self) -> Result<(), Failure> {
         let all = self.secure;
@@ -106,7 +123,7 @@ impl Dev {
                 if known > 0 {
                     return Err(cluster_is_here(&layout, known));
                 }
-                let config = self.config(self.flags.overrides(None))?;
+                let config = self.config(with_following_ports(self.flags.overrides(None)))?;
                 self.make_certs(&layout, &[(config.node_id, config.listen.to_string())])?;
                 self.make_keys(&layout)?;
                 let config = Config { first_token: self.first_token(&layout)?, ..self.secured(&layout, config) };
@@ -319,36 +336,40 @@ fn cluster_is_here(layout: &Layout, nodes: usize) -> Failure {
 fn welcome(config: &Config, node: &Running) {
     let (listen, admin, data) = (node.listen(), node.admin_listen(), config.data_dir.display());
     let scheme = if config.tls.client.is_some() { "https" } else { "http" };
-    let ca = config.tls.client.as_ref().and_then(|files| files.ca.as_ref()).map(|ca| ca.display().to_string());
-    let curl_ca = ca.as_ref().map_or_else(String::new, |ca| format!(" --cacert {ca}"));
-    let own_ca = ca.as_ref().map_or_else(String::new, |ca| format!(" --ca {ca}"));
-    let is_default = listen.port() == 7171 && ca.is_none();
-    let endpoint = if is_default { String::new() } else { format!(" --endpoint {scheme}://{listen}") };
-    let token = config.first_token.as_ref().map(|_| config.data_dir.join("admin.token").display().to_string());
-    let who = match &token {
-        Some(path) => format!("tokens required (the admin token is in {path})"),
-        None => "no authentication".to_owned(),
-    };
     let admin_scheme = if config.tls.admin.is_some() { "https" } else { "http" };
-    // The first token makes others; it claims nothing itself.
-    let first = token.as_ref().map_or_else(String::new, |path| {
-        format!(
-            "\n  semel token create{endpoint}{own_ca} --token @{path} --tenant acme --permission claim --permission reconcile --out acme.token"
-        )
-    });
-    let shown = token.as_ref().map_or("", |_| " -H \"Authorization: Bearer $(cat acme.token)\"");
-    let given = token.as_ref().map_or("", |_| " --token @acme.token");
+    // The commands are for another terminal, which may be in another directory.
+    let absolute =
+        |path: &Path| suggest::shell_path(&std::path::absolute(path).as_deref().unwrap_or(path).to_string_lossy());
+    let (semel, url) = (suggest::program(), format!("{scheme}://{}", local_address(&listen.to_string())));
+    let mut flags = if url == ENDPOINT_DEFAULT { String::new() } else { format!(" --endpoint {url}") };
+    if let Some(ca) = config.tls.client.as_ref().and_then(|files| files.ca.as_ref()) {
+        flags += &format!(" --ca {}", absolute(ca));
+    }
+    let (mut who, mut first) = ("no authentication".to_owned(), String::new());
+    if config.first_token.is_some() {
+        let [admin, own] = ["admin.token", "acme.token"].map(|name| config.data_dir.join(name));
+        who = format!("tokens required (the admin token is in {})", admin.display());
+        // The admin token makes others, and claims nothing itself.
+        if !own.exists() {
+            first = format!(
+                "Make a token:\n\n  {semel} token create{flags} --token @{} --tenant acme --permission claim --permission reconcile --out {}\n\n",
+                absolute(&admin),
+                absolute(&own)
+            );
+        }
+        flags += &format!(" --token @{}", absolute(&own));
+    }
     // The SDKs' test kits, also released ones, take the address from `clients URL`. Keep that word.
+    // No page of the manual may use this operation, or its reader would meet a conflict.
     println!(
         "semel dev: one node, {who}. Data directory: {data}
 
   clients    {scheme}://{listen}    gRPC and HTTP/JSON
   operators  {admin_scheme}://{admin}    admin port: /console /metrics /healthz /readyz /v1/status
 
-Try:
-{first}
-  curl -s{curl_ca}{shown} {scheme}://{listen}/v1/claim -d '{{\"record\":{{\"operation\":\"charge\",\"key\":\"order-7\"}},\"request\":{{\"amount\":100}}}}'
-  semel list{endpoint}{own_ca}{given}
+{first}Try this twice. The second time it replays the first date, and runs nothing:
+
+  {semel} run try-semel key-1{flags} -- date
 
 Ctrl-C stops it. The data is kept.",
     );
