@@ -5,7 +5,7 @@ import re
 
 import pytest
 from deployment import eventually
-from kit import start_mock, token, write_tokens
+from kit import ROOT, Node, start_mock, token, write_tokens
 
 
 def maintain(box, node, *flags, notify="cat >> inbox", **options):
@@ -38,15 +38,15 @@ def test_a_message_is_sent_when_there_is_news_and_until_it_arrives(box):
     a_day_passes(box)
     assert message() == ""
     verdicts = [hold("a")]
-    assert "indeterminate  1 " in eventually(message)
+    assert "held           1 " in eventually(message)
     assert message() == ""
     a_day_passes(box)
-    assert "indeterminate  1 " in message()
+    assert "held           1 " in message()
     verdicts.append(hold("b"))
     broken = box.file("broken", "")
     eventually(lambda: message(status=1) == "")
     broken.unlink()
-    assert "indeterminate  2 " in message()
+    assert "held           2 " in message()
     for verdict in verdicts:
         box.run(*verdict)
     assert "every check passes" in eventually(message)
@@ -152,3 +152,20 @@ def test_a_node_that_is_down_and_a_command_that_hangs(box):
     [node] = box.cluster()
     done = maintain(box, node.kill(), notify="cat > inbox; sleep 1000", status=1)
     assert "did not finish" in done.stderr and "refused" in (box.dir / "inbox").read_text()
+
+
+def test_it_runs_as_the_manual_writes_it(box):
+    """With only the node's configuration, from which it takes the port, the token and the CA."""
+    box.run("certs", "--out=certs", "--node=1=localhost,127.0.0.1")
+    write_tokens(box, "acme")
+    tls = "".join(
+        f'tls.admin.{part} = "certs/node-1-admin{end}.pem"\n' for part, end in [("cert", ""), ("key", "-key")]
+    )
+    node = Node(box, config=tls).launch()
+    admin = [f"--admin-endpoint=https://{node.admin}", "--ca=certs/clients-ca.pem", f"--token={token('admin')}"]
+    eventually(lambda: box.run("cluster", "init", f"--node={node.member}", *admin))
+    eventually(lambda: box.run("health", "--ready", *admin[:2]))
+    [line] = re.findall(r"`semel (maintain .*?)`", (ROOT / "docs/operations/deployment.md").read_text())
+    arguments = re.sub(r"\S+\.toml", f"{node.name}.toml", line).split()
+    assert "every check passes" in box.run(*arguments, SEMEL_MAINTAIN_SKIP="backup").stdout
+    assert box.run(*arguments, SEMEL_MAINTAIN_SKIP="backup").stdout == ""

@@ -11,7 +11,8 @@ mod notifier;
 
 use std::{
     fs::{self, File},
-    path::PathBuf,
+    io::{self, IsTerminal},
+    path::{Path, PathBuf},
     thread,
     time::{Duration, Instant},
 };
@@ -54,12 +55,12 @@ const STATE: &str = "state.json";
     mut_arg("admin_endpoint", |arg| arg.default_value("").hide_default_value(true).help("URL of this node's admin port. Default: from its configuration")),
     mut_arg("endpoint", |arg| arg.help("URL of this node's client port. Default: from its configuration")),
     mut_arg("token", |arg| arg.help("Token with the `cluster` permission, or @FILE. Default: one from the node's token file")),
+    mut_arg("ca", |arg| arg.help("CA bundle for verifying the node (PEM). Default: clients-ca.pem beside its certificate")),
     mut_arg("skip", |arg| arg.env("SEMEL_MAINTAIN_SKIP")),
     mut_arg("expiry_warning", |arg| arg.default_value("28d")),
     mut_arg("max_indeterminate_age", |arg| arg.default_value("5m")),
     after_help = "Example:
-  semel maintain --config /etc/semel/semel.toml --state-dir state \\
-      --ca /etc/semel/tls/clients-ca.pem --notify 'mail -s Semel root'
+  semel maintain --config /etc/semel/semel.toml --notify 'mail -s Semel root'
 
 Hosts of `semel setup` and `semel serve --single-node` run this every minute. It runs `semel doctor`, and sends a \
 message when the problems change, and daily while one lasts. Once a day it verifies the continuous backup and exports \
@@ -70,8 +71,8 @@ pub(crate) struct Maintain {
     /// The node's configuration file. Its variables are read too.
     #[arg(long, env = "SEMEL_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Directory that remembers what was done and sent.
-    #[arg(long, value_name = "DIR")]
+    /// Directory that remembers what was done and sent. Each node needs its own.
+    #[arg(long, default_value = "./semel-maintain", value_name = "DIR")]
     state_dir: PathBuf,
     /// Shell command that reads each message from standard input, or a URL that gets it as {"text": ...}.
     #[arg(long, env = "SEMEL_NOTIFY", hide_env_values = true, value_name = "COMMAND|URL")]
@@ -176,8 +177,10 @@ impl Maintain {
             admin.endpoint = local_url(&settings.admin_listen, &settings.tls.admin);
         }
         admin.insecure_plaintext_clients |= settings.tls.admin.insecure_plaintext;
-        if admin.token.is_none() {
-            let path = settings.auth.token_file.as_deref().context("pass a `cluster` token with --token")?;
+        if admin.ca.is_none() {
+            admin.ca = [&settings.tls.admin, &settings.tls.client].into_iter().find_map(authority);
+        }
+        if let (None, Some(path)) = (&admin.token, &settings.auth.token_file) {
             admin.token = Some(setup::maintenance_token(path)?);
         }
         let endpoint = endpoint.map_or_else(|| local_url(&settings.listen, &settings.tls.client), str::to_owned);
@@ -186,7 +189,7 @@ impl Maintain {
 
     fn check(&self, target: &Target, state: &State) -> Notice {
         let sender = format!("Semel (cluster {}, node {})", target.settings.cluster_name, target.settings.node_id);
-        let started = Instant::now();
+        let (started, mut must_announce) = (Instant::now(), io::stderr().is_terminal());
         loop {
             let mut rows = match self.doctor.examine(target.admin.clone(), Some(&target.client.endpoint)) {
                 Ok(report) => report.rows,
@@ -199,6 +202,9 @@ impl Maintain {
             let notice = Notice::new(&sender, rows);
             if !may_pass || !notice.differs_from(state.sent.as_ref()) || started.elapsed() >= OUTAGE_MIN {
                 return notice;
+            }
+            if std::mem::take(&mut must_announce) {
+                eprintln!("{}\nChecking again for up to {} s, in case that passes.", notice.text, OUTAGE_MIN.as_secs());
             }
             thread::sleep(RECHECK_PAUSE);
         }
@@ -251,6 +257,12 @@ fn run_beside(daily: &Daily<'_>, mut check: impl FnMut()) -> LastRun {
 fn unchecked(failure: &Failure) -> Row {
     let summary = format!("nothing could be checked: {}", failure.summary());
     Row { check: Check::Nodes, finding: Finding::new(Status::Critical, summary, "Correct the node's configuration.") }
+}
+
+/// The CA bundle that `semel setup` and `semel certs` put beside a node's certificate.
+fn authority(tls: &ListenerTlsSettings) -> Option<String> {
+    let path = Path::new(tls.cert.as_ref()?).with_file_name("clients-ca.pem");
+    path.is_file().then(|| path.display().to_string())
 }
 
 /// The certificates of `semel setup` name `localhost`, but no loopback address.
