@@ -1,4 +1,5 @@
 mod backups;
+mod mentions;
 
 use std::{
     io::{Read, Write},
@@ -134,25 +135,6 @@ fn examples_can_be_copied_from_the_help() {
         count + command.get_subcommands().map(walk).sum::<usize>()
     }
     assert!(walk(&Cli::command()) > 80, "examples are found");
-}
-
-/// Blocks of `console` are run (`tests/docs`). The others name other machines: at least they are understood.
-#[test]
-fn commands_of_the_docs_that_cannot_be_run_here_are_understood() {
-    let mut count = 0;
-    let docs = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
-    let folders = ["guides", "concepts", "operations", "reference"].map(|name| docs.join(name));
-    for page in folders.iter().flat_map(|folder| std::fs::read_dir(folder).unwrap()) {
-        let text = std::fs::read_to_string(page.unwrap().path()).unwrap_or_default();
-        let is_shell = |block: &&str| block.starts_with('\n') || block.starts_with("sh\n");
-        for block in text.split("```").skip(1).step_by(2).filter(is_shell) {
-            for words in shown(&block.replace("\\\n", "").replace('\n', "\n  ")) {
-                Cli::try_parse_from(&words).unwrap_or_else(|error| panic!("{words:?}: {error}"));
-                count += 1;
-            }
-        }
-    }
-    assert!(count >= 10, "commands are found: {count}");
 }
 
 #[test]
