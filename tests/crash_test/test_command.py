@@ -21,7 +21,7 @@ def test_a_failure_has_a_timeline_a_cause_and_a_command_that_repeats_it(shop):
     )
     done = shop.command("crash-test", "--config=test.toml", "--only", "other-user,sigterm", "--junit", "report.xml")
     assert done.returncode == 1
-    for text in ["on 127.0.0.1, not to shop.example", "→ completed", "Likely cause:", "1 once, 1 leaked, 1 untested"]:
+    for text in ["on 127.0.0.1, not to shop.example", "→ completed", "Likely cause:", "1 once, 1 leaked, 1 skipped"]:
         assert text in done.stdout
     suite = ElementTree.parse(shop.box.dir / "report.xml").getroot()
     assert [suite.get(name) for name in ("tests", "failures", "errors", "skipped")] == ["3", "1", "0", "1"]

@@ -47,7 +47,7 @@ def test_a_webhook_is_signed_for_each_key(shop):
 def test_a_broken_invariant_fails_the_scenario_that_broke_it(shop):
     check = r"[ $VERDICT$STATUS = held409 ] && printf 'no \033[1m mail' > broken; ! cat broken"
     done = shop.run("hold", "mails", "--check", check, "--only=kill-before-complete,lost-response")
-    assert done.returncode == 1 and "1 once, 1 broken, 1 untested" in done.stdout
+    assert done.returncode == 1 and "1 once, 1 broken, 1 skipped" in done.stdout
     assert r"broken in kill-before-complete: --check fails: no \u{1b}[1m mail" in done.stdout
     assert "Not tested:\n  - lost-response: --check still fails" in done.stdout
 

@@ -17,8 +17,11 @@ use super::{host::Host, profile::Profile, scenario::Scenario, settings::Settings
 
 /// The most events of a timeline that are shown: half from its start, and half from its end.
 const EVENTS_MAX: usize = 24;
-const WORDS: [&str; 10] =
-    ["once", "held", "twice", "lost", "leaked", "changed", "stuck", "partial", "broken", "untested"];
+/// In the order of the totals.
+const VERDICTS: [Verdict; 11] = {
+    use Verdict::{Broken, Changed, Held, Leaked, Lost, Once, Partial, Stuck, Twice, Undecided, Untested};
+    [Once, Held, Twice, Lost, Leaked, Changed, Stuck, Partial, Broken, Undecided, Untested]
+};
 
 pub(super) struct Outcome {
     pub scenario: Scenario,
@@ -68,7 +71,7 @@ impl Outcome {
         let timeline = self.timeline.iter().map(|(at, event)| json!({ "ms": at.as_millis() as u64, "event": event }));
         json!({
             "name": self.scenario.to_string(),
-            "verdict": self.verdict.word(),
+            "verdict": self.verdict.code(),
             "detail": self.detail,
             "effects": self.effects.iter().map(|(name, change)| (name, number(*change))).collect::<Value>(),
             "cause": self.cause,
@@ -161,7 +164,7 @@ impl Report {
     pub(super) fn add(&mut self, outcome: Outcome, total: usize) {
         let (number, width) = (self.outcomes.len() + 1, total.to_string().len());
         let (word, name) = (outcome.verdict.word(), outcome.scenario.to_string());
-        self.say(&self.host.printable(&format!("{number:width$}/{total}  {word:8}  {name:24}  {}", outcome.detail)));
+        self.say(&self.host.printable(&format!("{number:width$}/{total}  {word:9}  {name:24}  {}", outcome.detail)));
         self.outcomes.push(outcome);
     }
 
@@ -174,7 +177,8 @@ impl Report {
         self.host.status("");
         let (failures, undecided) = (self.count(Verdict::is_failure), self.count(|own| own == Verdict::Undecided));
         let error = result.err().map(|error| format!("{error:#}"));
-        let totals = WORDS.map(|word| (word, self.count(|verdict| verdict.word() == word)));
+        let name = if self.as_json { Verdict::code } else { Verdict::word };
+        let totals = VERDICTS.map(name).map(|word| (word, self.count(|verdict| name(verdict) == word)));
         if self.as_json {
             let json = json!({
                 "passed": error.is_none() && failures + undecided == 0,

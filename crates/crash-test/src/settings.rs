@@ -88,7 +88,7 @@ pub(super) struct Options {
     /// How long to wait for a late effect or a lock. A start, a response or a command gets twice that. Default: 30s.
     #[arg(long, value_name = "DURATION", value_parser = duration_ms)]
     wait: Option<u32>,
-    /// Leave out this scenario, and list it as untested. Can be repeated.
+    /// Leave out this scenario, and list it as skipped. Can be repeated.
     #[arg(long, value_name = "SCENARIO", value_delimiter = ',')]
     skip: Vec<Scenario>,
 }

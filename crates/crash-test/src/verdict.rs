@@ -60,8 +60,14 @@ impl Verdict {
             Self::Stuck => "stuck",
             Self::Partial => "partial",
             Self::Broken => "broken",
-            Self::Untested | Self::Undecided => "untested",
+            Self::Untested => "skipped",
+            Self::Undecided => "undecided",
         }
+    }
+
+    /// Its name in JSON, where scripts rely on it.
+    pub(super) fn code(self) -> &'static str {
+        if matches!(self, Self::Untested | Self::Undecided) { "untested" } else { self.word() }
     }
 
     /// Whether it shows a fault of the application.

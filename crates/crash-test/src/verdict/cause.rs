@@ -123,7 +123,7 @@ pub(crate) fn likely(
             "The request is not compared with the first one that had its key. Make the body part of the fingerprint."
         }
         (Verdict::Lost, _) if calls.iter().any(|call| call.got("in_progress") || call.got("indeterminate")) => {
-            "The application answers with a success although the key is in progress or indeterminate. Answer 409."
+            "The application answers with a success although the key is in progress or held. Answer 409."
         }
         (Verdict::Lost, Scenario::StoreDown) => "The application hides the store's error behind a success. Answer 503.",
         (Verdict::Lost, _) => {
