@@ -10,7 +10,7 @@ groups:
       - record: job:semel_claims:increase2m
         expr: sum by (job) (increase(semel_claims_total[2m]) or increase(semel_door_claims_total[2m]))
 
-      # An owner that crashes reports nothing, so it shows as indeterminate records that no counted failure explains.
+      # An owner that crashes reports nothing, so it shows as unknown outcomes that no counted failure explains.
       - record: job_cause:semel_claim_failures:increase2m
         expr: >
           sum by (job, cause) (increase(semel_claim_failures_total[2m]) or increase(semel_door_claim_failures_total[2m])) > 0
@@ -152,8 +152,8 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }}: unknown keys are indeterminate"
-          runbook: "docs/operations/runbook.md#semelindoubt: record the lost requests, then end the doubt."
+          summary: "{{ $labels.job }}: keys without a record are held, because a restore may have lost them"
+          runbook: "docs/operations/runbook.md#semelindoubt: record the lost requests, then end the quarantine."
 
       - alert: SemelDiskStalled
         expr: semel_wal_stall_seconds > 10
@@ -209,7 +209,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }}: a request has needed a person for {{ $value | humanizeDuration }}"
-          runbook: "docs/operations/runbook.md#semelindeterminateold: open the console's queue, ask the provider, and resolve it."
+          runbook: "docs/operations/runbook.md#semelindeterminateold: open the console's queue, ask the provider, and settle it."
 
       - alert: SemelDueWorkWaits
         expr: max by (job) (semel_oldest_due_age_seconds) > 300
@@ -251,7 +251,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }} rejects new keys: a quota is exceeded"
-          runbook: "docs/operations/runbook.md#semelquotaexceeded: resolve indeterminate records, or raise the quota."
+          runbook: "docs/operations/runbook.md#semelquotaexceeded: settle held requests, or raise the quota."
 
       - alert: SemelRateLimited
         expr: sum by (job) (rate(semel_requests_total{answer="rate_limited"}[10m])) > 1

@@ -116,7 +116,7 @@ proxy:
   # The text of the proxy's TOML file. [proxy] needs `release`, and `credential_headers` or a `principal`.
   # A principal from a header also needs `trusted_proxies`, with the addresses of your gateway's pods.
   config: ""
-  # Keep it above drain_timeout_s plus 15: a request that is cut off becomes indeterminate.
+  # Keep it above drain_timeout_s plus 15: a request that is cut off has an unknown outcome.
   terminationGracePeriodSeconds: 120
   args: []
   extraEnv: []

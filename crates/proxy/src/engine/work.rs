@@ -275,12 +275,12 @@ impl Work {
         let next_step = match self.rules.resolver {
             _ if attempt(claim).may_run_again() => "a retry can be sent again",
             Some(_) => "the route's resolver will be asked",
-            None => "check the upstream, then run `semel list --state indeterminate` and `semel resolve`",
+            None => "its key is held: find it with `semel list --needs-person`, check the upstream, and settle it",
         };
         // The key itself may be as good as a credential.
         let key_hash = hex(&Sha256::digest(&self.record.key)[..8]);
         let (operation, fence) = (&self.record.operation, claim.fence());
-        tracing::warn!(operation, key_hash, fence, reason, "a key is indeterminate; {next_step}");
+        tracing::warn!(operation, key_hash, fence, reason, "a request has an unknown outcome; {next_step}");
     }
 
     async fn answered(&mut self, told: Told, claim: Claim, received: Received, is_head: bool) {

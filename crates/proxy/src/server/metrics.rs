@@ -85,7 +85,7 @@ semel_runtime::declare_metrics! {
     guessable_keys: Counter = Counter::default(),
         "semel_door_guessable_keys_total", "New idempotency keys that look guessable, such as order-1234";
     resolutions: Family<Resolved, Counter> = Family::default(),
-        "semel_door_resolutions_total", "Attempts to settle an indeterminate key with a route's resolver, by result";
+        "semel_door_resolutions_total", "Attempts to settle an unknown outcome with a route's resolver, by result";
 }
 
 /// Says of an answer that whoever authorizes gave it.
