@@ -311,12 +311,15 @@ fn a_list_follows_empty_pages_to_the_first_records() {
 
 #[test]
 fn a_verdict_is_given_on_the_version_as_read() {
-    let (endpoint, served) =
-        node(&[(200, r#"{"version":"8","index":"9"}"#), (200, r#"{"state":"absent","index":"10"}"#)]);
+    let (endpoint, served) = node(&[
+        (200, r#"{"version":"8","index":"9"}"#),
+        (200, r#"{"views":[]}"#),
+        (200, r#"{"state":"absent","index":"10"}"#),
+    ]);
     assert_eq!(status(&["resolve", "charge", "k", "--no-effect", "--evidence", "e", "--endpoint", &endpoint]), 0);
     let requests = served.join().unwrap();
-    assert!(requests[1].contains("\"version\":\"8\",\"verdict\":\"no_effect\""), "{}", requests[1]);
-    assert!(requests[1].contains("\"request_id\":\""), "{}", requests[1]);
+    assert!(requests[2].contains("\"version\":\"8\",\"verdict\":\"no_effect\""), "{}", requests[2]);
+    assert!(requests[2].contains("\"request_id\":\""), "{}", requests[2]);
 }
 
 #[test]

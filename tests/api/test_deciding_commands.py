@@ -4,7 +4,7 @@ import re
 import shlex
 
 import pytest
-from durable import Api, Call, outcome
+from durable import Api, Call, interrupted, outcome
 from kit import ROOT, Sandbox, start_dev
 
 #: A command on a line of its own, or within a sentence. One that gives no name only mentions the command.
@@ -72,9 +72,11 @@ def test_the_other_meaning_of_evidence_is_explained(api: Api, box: Sandbox, comm
 
 def test_stop_and_continue_run_as_the_manual_writes_them(api: Api, box: Sandbox) -> None:
     pages = [page.read_text() for page in (ROOT / "docs").rglob("*.md")]
-    commands = {line.replace("\\\n", " ") for page in pages for line in STEERING.findall(page) if "[OPTIONS]" not in line}
+    commands = {
+        line.replace("\\\n", " ") for page in pages for line in STEERING.findall(page) if "[OPTIONS]" not in line
+    }
     assert len(commands) >= 8
-    Call(api, labels={"order": "1234"}).fail()
+    interrupted(api, labels={"order": "1234"})
     for words in map(shlex.split, sorted(commands)):
         if "=" not in words[1] and words[2].startswith("--"):
             # It covers only the function's calls that wait for this very decision.

@@ -88,7 +88,7 @@ def test_a_busy_call_can_be_stopped(api: Api) -> None:
 
     def work() -> None:
         for number in range(200):
-            if ends.is_set() or call.reach(f"step{number}", method="retry").get("answer") != "new":
+            if ends.is_set() or call.reach(f"step{number}").get("answer") != "new":
                 return
 
     worker = threading.Thread(target=work)
@@ -97,7 +97,7 @@ def test_a_busy_call_can_be_stopped(api: Api) -> None:
     answer = steer(call, "stop", seen)
     ends.set()
     worker.join()
-    assert "code" not in answer and is_stopped(call)
+    assert "code" not in answer and "stopped" in call.reach("last")["detail"]
 
 
 def test_a_stop_is_stale_after_a_decision_or_the_result(api: Api) -> None:
@@ -113,7 +113,9 @@ def test_a_stop_is_stale_after_a_decision_or_the_result(api: Api) -> None:
     assert "it has finished" in steer(call, "stop", seen)["detail"]
 
 
-@pytest.mark.parametrize(("then", "news"), [("the same", None), ("another error", "a new way"), ("a step", "its steps")])
+@pytest.mark.parametrize(
+    ("then", "news"), [("the same", None), ("another error", "a new way"), ("a step", "its steps")]
+)
 def test_attempts_make_continue_stale_only_if_they_bring_news(api: Api, then: str, news: str | None) -> None:
     call = Call(api)
     call.run("charge")

@@ -89,6 +89,7 @@ def test_the_command_line_says_what_to_correct(api: Api, box: Sandbox) -> None:
 @pytest.mark.parametrize("step", ["ship", ""])
 def test_the_result_of_a_step_or_a_call_is_json_whatever_its_content_type(api: Api, step: str) -> None:
     call = Call(api)
+    call.run("charge")
     if step:
         call.fail_step(step, may_have_acted=True)
     call.fail()

@@ -4,7 +4,7 @@ import sys
 from urllib.parse import parse_qs, urlencode, urlsplit
 
 import pytest
-from api.durable import Api, Call
+from api.durable import Api, Call, interrupted
 from deployed import sign_in
 from forms import FIELDS
 from kit import ROOT, request, start_cluster, start_dev, start_mock, start_proxy, token, until
@@ -32,11 +32,15 @@ def held_order(api, order):
 
 
 def batch_of(api, orders):
-    batch = Call(api, "batch", supports=["calls"])
+    batch, links = Call(api, "batch", supports=["calls"]), []
     for number, order in enumerate(orders):
         claim = batch.step_claim("semel.call", None, "retry", link={"call": order.record})
         claim["record"]["key"] += f"/{number}"
-        api("suspend", record=claim["record"], fence=api("claim", **claim)["fence"])
+        grant = api("claim", **claim)
+        assert "fence" in grant, grant
+        links.append({"record": claim["record"], "fence": grant["fence"]})
+    for link in links:
+        api("suspend", **link)
     batch.fail()
     return batch
 
@@ -89,7 +93,7 @@ def test_reserving_keeps_what_was_typed(api, shop, has_script):
 
 
 def test_continue_on_an_old_page_lifts_no_newer_stop(api, shop):
-    call = Call(api, labels={"order": "7"})
+    call = interrupted(api, labels={"order": "7"})
     api("stop", record=call.record, reason="a complaint")
     shop.open("record", **call.record)
     shop.browser.type("form.steer [name=reason]", "it is withdrawn")
@@ -102,8 +106,7 @@ def test_continue_on_an_old_page_lifts_no_newer_stop(api, shop):
 
 
 def test_a_stopped_inner_call_is_offered_continue(api, shop):
-    inner, form = Call(api, "fulfil", labels={"order": "1102"}), form_of("1102", "steer")
-    inner.fail()
+    inner, form = interrupted(api, "fulfil", labels={"order": "1102"}), form_of("1102", "steer")
     batch = batch_of(api, [inner])
     api("stop", record=inner.record, reason="fraud")
     shop.open("record", **batch.record)
@@ -150,7 +153,8 @@ def test_a_second_person_confirms_only_the_proposal_that_they_saw(box, visit):
     [node] = start_cluster(box, 1, "console.two_person = true")
     call, desk = held_order(Api(node, token("acme")), "1102"), visit("acme", node.url, f"http://{node.admin}")
     name, headers = call.name_of("ship"), {"origin": desk.console, "content-type": "application/x-www-form-urlencoded"}
-    colleague = node.api("token/create", {"tenant": "acme", "permissions": ["reconcile"]}, "admin")["token"]
+    grant = {"tenant": "acme", "permissions": ["reconcile"], "operations": ["*"]}
+    colleague = node.api("token/create", grant, "admin")["token"]
     headers["cookie"] = post("session", token=colleague).headers["set-cookie"].split(";")[0]
     assert propose('"parcel-1"') == 303
     desk.open("record", **call.record)
