@@ -97,7 +97,7 @@ def test_a_busy_call_can_be_stopped(api: Api) -> None:
     answer = steer(call, "stop", seen)
     ends.set()
     worker.join()
-    assert "code" not in answer and "stopped" in call.reach("last")["detail"]
+    assert "code" not in answer and call.reach("last")["held"] == "stopped"
 
 
 def test_a_stop_is_stale_after_a_decision_or_the_result(api: Api) -> None:
