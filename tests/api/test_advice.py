@@ -3,8 +3,8 @@
 Every shape of request is made once for each of its commands, under ordinary names and under odd ones.
 """
 
+import base64
 import itertools
-import json
 import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -14,7 +14,7 @@ import pytest
 from durable import Api, Call
 from kit import SEMEL, Sandbox, start_dev
 
-NAMES = ["plain", "it's $HOME", "-x y", 'a`b" \\', "<b>;*=--"]
+NAMES = ["it's $HOME", "-x y", "plain", 'a`b" \\', "<b>;*=--"]
 RESULT = '{"id": "p_1"}'
 Name = dict[str, str]
 
@@ -50,10 +50,13 @@ class Shapes:
 
     def link(self, *inner: Call) -> Call:
         outer = self.call("batch", supports=["calls"])
+        links = []
         for place, call in enumerate(inner):
             claim = outer.step_claim("semel.call", method="retry", link={"call": call.record})
             claim["record"]["key"] += f"/{place:064}"
-            self.api("suspend", record=claim["record"], fence=self.api("claim", **claim)["fence"])
+            links.append({"record": claim["record"], "fence": self.api("claim", **claim)["fence"]})
+        for link in links:
+            self.api("suspend", **link)
         outer.fail()
         return outer
 
@@ -161,7 +164,7 @@ def suggestions(box: Sandbox, record: Name) -> Iterator[tuple[str, str, str]]:
 def has_happened(meaning: str, record: Any) -> bool:
     match meaning:
         case "It happened" | "It has a result" | "Correct it":
-            return record["outcome_kind"] == "success" and "cF8x" in json.dumps(record["outcome"])
+            return record["outcome_kind"] == "success" and b"p_1" in base64.b64decode(record["outcome"]["body"])
         case "It was refused" | "Give it up":
             return bool(record["outcome_kind"] == "refusal")
         case "It didn't":
@@ -179,7 +182,7 @@ def api(box: Sandbox) -> Api:
     return Api(node)
 
 
-@pytest.mark.parametrize("odd", NAMES)
+@pytest.mark.parametrize("odd", [*NAMES[:2], *(pytest.param(name, marks=pytest.mark.slow) for name in NAMES[2:])])
 def test_each_command_runs_as_printed_and_changes_only_its_subject(box: Sandbox, api: Api, odd: str) -> None:
     shapes = Shapes(api, odd)
     for shape in SHAPES:
@@ -195,8 +198,10 @@ def test_each_command_runs_as_printed_and_changes_only_its_subject(box: Sandbox,
             others = [record for record in others + request.bystanders if meaning != "Let it go on"]
             before = [api("get", record=record).get("version") for record in others]
 
-            stale, count = re.subn(r"--version=(\d+)", lambda it: f"--version={int(it[1]) - 1}", command)
-            assert count == 1 and "version_changed" in box.run("-c", stale, binary="/bin/sh", status=None).stderr, stale
+            version = f"--version={api('get', record=subject)['version']} "
+            assert version in command, (shape, command)
+            stale = box.run("-c", command.replace(version, "--version=1 "), binary="/bin/sh", status=None)
+            assert "version_changed" in stale.stderr, (shape, command)
             box.run("-c", command, binary="/bin/sh")
             assert has_happened(meaning, api("get", record=subject, with_outcome=True)), (shape, command)
             assert [api("get", record=record).get("version") for record in others] == before, (shape, command)

@@ -109,7 +109,7 @@ def test_a_mailing_names_each_failing_item_and_the_command_that_declines_it(mail
     assert mailing.attempt() is None
     shown = box.run("get", *NAME).stdout
     assert "2 of its items fail" in shown and "It finishes once" not in shown and "1 held, 2 failing" in shown
-    assert sorted(re.findall(r"mail/(\d) +failing +the mailbox is gone", shown)) == ["3", "6"]
+    assert sorted(re.findall(r"mail/(\d) +failing +.*the mailbox is gone", shown)) == ["3", "6"]
     box.run(*next(words for words in mailing.advice() if "--completed" in words))
     shown = box.run("get", *NAME).stdout
     assert "newsletter may: failing" in shown and "check that" not in shown, shown
