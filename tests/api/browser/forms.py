@@ -51,7 +51,9 @@ def check_providers_file(shop, path, shots, faint):
     go_back(shop, "form.settle")
     assert browser.script(FIELDS, "form.settle") == typed
     shop.follow("form.settle button")
-    assert shop.texts("#completed code") == [f'"DH{number}"' for number in range(5000, 5040)], browser.text()
+    assert shop.texts("#completed [data-name=Result] code") == [f'"DH{number}"' for number in range(5000, 5040)], (
+        browser.text()
+    )
     assert shop.texts("#completed a")[0] == "step ship of checkout order=5000 (cart-5000)"
     apply(shop, 40)
 
