@@ -1,16 +1,25 @@
-//! The loop that finds out what became of indeterminate records, by asking whoever knows.
+//! An application's own resolver: a closure that is asked about each indeterminate record.
 
-use std::{collections::HashMap, convert::Infallible, fmt, future::Future, time::Duration};
+use std::{
+    convert::Infallible,
+    fmt,
+    future::Future,
+    mem::take,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
-use futures_util::{StreamExt, stream::FuturesUnordered};
 use semel_core::{limits, refusal::Code};
 use semel_proto::v1::{self, State};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
-use super::investigation::{Investigation, Investigator, default_services};
+use super::{
+    investigation::{Investigation, Investigator, default_services},
+    sweep::{Asked, Deferred, Memory, Pace, Settings, Sweep, Turn},
+};
 use crate::{
     Client, Unresolved,
-    transport::{link::ms, reading::Watch},
+    transport::link::ms,
     values::{
         error::Error,
         outcome::{Outcome, system_time},
@@ -54,13 +63,11 @@ pub struct Reconciler {
     investigator: Investigator,
     service: Option<String>,
     adopt: bool,
-    /// Records of other services in the last pass.
-    skipped: usize,
     operation: Option<String>,
     older_than: Option<Duration>,
     every: Duration,
     at_once: usize,
-    postponed: HashMap<v1::RecordId, Instant>,
+    memory: Memory,
 }
 
 /// What was found out about an indeterminate record, and how that is known.
@@ -157,12 +164,11 @@ impl Reconciler {
             investigator: Investigator::new(actor.into(), Duration::from_millis(limits::RECONCILER_LEASE_MS.into())),
             service: client.service().map(str::to_owned),
             adopt: false,
-            skipped: 0,
             operation: None,
             older_than: None,
             every: Duration::from_millis(limits::RECONCILER_EVERY_MS),
             at_once: limits::RECONCILER_AT_ONCE,
-            postponed: HashMap::new(),
+            memory: Memory::default(),
         }
     }
 
@@ -230,132 +236,100 @@ impl Reconciler {
                  give each its own SEMEL_SERVICE"
             );
         }
+        let (settings, mut memory, pass) = (self.prepare()?, take(&mut self.memory), Mutex::default());
         let request = v1::WatchRequest { operation: self.operation.clone(), ..v1::WatchRequest::default() };
-        let mut watch = Some(self.client.watch(request));
-        loop {
-            let started = Instant::now();
-            match self.pass(&ask).await {
-                Ok(pass) if pass == Pass::default() => {}
-                Ok(pass) => tracing::info!(?pass, "finished a pass over the requests with an unknown outcome"),
-                Err(error) if !error.retryable() => return Err(error),
-                Err(error) => tracing::warn!(%error, "the requests with an unknown outcome could not be listed"),
+        let pace = Pace {
+            // A change of many records comes as many messages of the watch.
+            shortest: Duration::from_millis(limits::LEASE_MS_MIN.into()),
+            longest: self.every,
+            watch: Some(self.client.watch(request)),
+        };
+        let listed = |open: Result<u64, Error>| {
+            match (open, take(&mut *lock(&pass))) {
+                (Err(error), _) if !error.retryable() => return Err(error),
+                (Err(error), _) => tracing::warn!(%error, "the requests with an unknown outcome could not be listed"),
+                (Ok(_), pass) if pass == Pass::default() => {}
+                (Ok(_), pass) => tracing::info!(?pass, "finished a pass over the requests with an unknown outcome"),
             }
-            // Not at once even if told: a change of many records comes as many messages.
-            sleep_until(started + Duration::from_millis(limits::LEASE_MS_MIN.into())).await;
-            let due = self.postponed.values().min().copied();
-            let next = (started + self.every).min(due.unwrap_or(started + self.every));
-            tokio::select! {
-                () = sleep_until(next) => {}
-                () = told(&mut watch) => {}
-            }
-        }
+            Ok(())
+        };
+        let turn = |record: &v1::Record, _| self.turn(record);
+        Sweep::new(settings, &mut memory, &turn, |record| self.ask(record, &ask, &pass)).forever(pace, listed).await
     }
 
     /// Makes one pass over the records that are due.
     ///
     /// # Errors
-    /// If the records can't be listed. Errors for single records are counted and logged.
+    /// If the records can't be listed, or the token is refused. Other errors for single records are counted and logged.
     pub async fn pass<F>(&mut self, ask: &impl Fn(Unresolved) -> F) -> Result<Pass, Error>
     where
         F: Future<Output = Finding>,
     {
+        let (settings, mut memory, pass) = (self.prepare()?, take(&mut self.memory), Mutex::default());
+        let turn = |record: &v1::Record, _| self.turn(record);
+        let swept = Sweep::new(settings, &mut memory, &turn, |record| self.ask(record, ask, &pass)).once().await;
+        self.memory = memory;
+        swept.map(|()| *lock(&pass))
+    }
+
+    /// Checks the options, and works out which services they select.
+    fn prepare(&mut self) -> Result<Settings, Error> {
         let stem =
             self.service.as_deref().filter(|name| *name != "*").map(|name| name.strip_suffix('*').unwrap_or(name));
         stem.map_or(Ok(()), check_service)?;
         self.investigator.services = default_services(self.service.as_deref(), self.operation.is_some());
         self.investigator.services.extend(self.adopt.then(String::new));
-        let now = Instant::now();
-        self.postponed.retain(|_, until| *until > now);
-        let mut listing = self.client.list(v1::ListRequest {
-            state: Some(State::Indeterminate.into()),
-            operation: self.operation.clone(),
-            older_than_ms: self.older_than.map(ms),
-            ..v1::ListRequest::default()
-        });
-        let (mut pass, mut skipped) = (Pass::default(), 0);
-        while let Some(page) = listing.next_page().await? {
-            let (mut due, foreign): (Vec<_>, Vec<_>) =
-                page.records.into_iter().partition(|record| self.investigator.covers(record));
-            skipped += foreign.len();
-            due.retain(|record| self.is_due(record));
-            for (id, settled) in self.settle_all(due, ask).await {
-                self.count(&mut pass, id, settled)?;
-            }
-        }
-        if std::mem::replace(&mut self.skipped, skipped) != skipped && skipped > 0 {
-            tracing::info!(skipped, "skipping records that are not of this service; see Reconciler::service and adopt");
-        }
-        Ok(pass)
+        Ok(Settings {
+            lister: self.client.clone(),
+            listings: vec![v1::ListRequest {
+                state: Some(State::Indeterminate.into()),
+                operation: self.operation.clone(),
+                older_than_ms: self.older_than.map(ms),
+                ..v1::ListRequest::default()
+            }],
+            at_once: self.at_once,
+            // Each finding says when to ask again, so no question is queued.
+            repeats_per_second: 0,
+            foreign_hint: "see Reconciler::service and adopt",
+        })
     }
 
-    /// Settles records side by side, a bounded number at once.
-    async fn settle_all<F>(
-        &self,
-        due: Vec<v1::Record>,
-        ask: &impl Fn(Unresolved) -> F,
-    ) -> Vec<(v1::RecordId, Result<Settled, Error>)>
-    where
-        F: Future<Output = Finding>,
-    {
-        let (mut running, mut settled) = (FuturesUnordered::new(), Vec::with_capacity(due.len()));
-        for record in due {
-            if running.len() >= self.at_once {
-                settled.extend(running.next().await);
-            }
-            running.push(self.settle_named(record, ask));
+    fn turn(&self, record: &v1::Record) -> Turn {
+        match self.investigator.covers(record) {
+            false => Turn::Foreign,
+            true if self.is_due(record) => Turn::Now,
+            true => Turn::Later,
         }
-        while let Some(one) = running.next().await {
-            settled.push(one);
-        }
-        settled
-    }
-
-    async fn settle_named<F>(
-        &self,
-        record: v1::Record,
-        ask: &impl Fn(Unresolved) -> F,
-    ) -> (v1::RecordId, Result<Settled, Error>)
-    where
-        F: Future<Output = Finding>,
-    {
-        let id = record.record.clone().unwrap_or_default();
-        (id, self.settle(record, ask).await)
     }
 
     fn is_due(&self, record: &v1::Record) -> bool {
-        let later =
-            record.check_again_at.and_then(system_time).is_some_and(|at| at > self.client.link.options.wall.now());
-        let postponed = record.record.as_ref().is_some_and(|id| self.postponed.contains_key(id));
-        !later && !postponed
+        record.check_again_at.and_then(system_time).is_none_or(|at| at <= self.client.link.options.wall.now())
     }
 
-    fn count(&mut self, pass: &mut Pass, id: v1::RecordId, settled: Result<Settled, Error>) -> Result<(), Error> {
-        match settled {
-            Ok(Settled::Completed) => pass.completed += 1,
-            Ok(Settled::NoEffect) => pass.no_effect += 1,
-            Ok(Settled::Unknown) => pass.unknown += 1,
-            Ok(Settled::Others) => {
-                pass.others += 1;
-                self.postpone(id, self.every);
-            }
-            Ok(Settled::OwnerMayAct(wait)) => {
-                pass.owner_may_act += 1;
-                self.postpone(id, wait);
-            }
-            Err(error @ (Error::Closed | Error::ClusterChanged { .. })) => return Err(error),
+    /// Settles a record, and counts the result.
+    async fn ask<F>(&self, record: v1::Record, ask: &impl Fn(Unresolved) -> F, pass: &Mutex<Pass>) -> Asked
+    where
+        F: Future<Output = Finding>,
+    {
+        let fence = record.fence;
+        let settled = self.settle(record, ask).await;
+        let pass = &mut *lock(pass);
+        let (count, wait) = match &settled {
+            Ok(Settled::Completed) => (&mut pass.completed, None),
+            Ok(Settled::NoEffect) => (&mut pass.no_effect, None),
+            Ok(Settled::Unknown) => (&mut pass.unknown, None),
+            Ok(Settled::Others) => (&mut pass.others, Some(self.every)),
+            Ok(Settled::OwnerMayAct(wait)) => (&mut pass.owner_may_act, Some(*wait)),
             Err(error) => {
                 tracing::warn!(%error, "an unknown outcome could not be settled");
-                pass.failed += 1;
-                self.postpone(id, self.every);
+                (&mut pass.failed, Some(self.every))
             }
-        }
-        Ok(())
-    }
-
-    fn postpone(&mut self, id: v1::RecordId, wait: Duration) {
-        // Beyond the bound records are only looked at again sooner than they need be.
-        if self.postponed.len() < limits::RECONCILER_POSTPONED_MAX {
-            self.postponed.insert(id, Instant::now() + wait);
+        };
+        *count += 1;
+        Asked {
+            fence,
+            is_closed: settled.map(|settled| matches!(settled, Settled::Completed | Settled::NoEffect)),
+            deferred: Deferred { until: wait.map(|wait| Instant::now() + wait), counts_from: None },
         }
     }
 
@@ -381,7 +355,7 @@ impl Reconciler {
             }
             let request = v1::GetRequest { record: record.record.clone(), with_outcome: None };
             record = match self.client.get(request).await {
-                Ok(read) if read.state() == State::Indeterminate => read,
+                Ok(read) if read.state() == State::Indeterminate && self.is_due(&read) => read,
                 Ok(_) => return Ok(Settled::Others),
                 Err(error) if error.code() == Some(Code::NotFound) => return Ok(Settled::Others),
                 Err(error) => return Err(error),
@@ -408,18 +382,6 @@ impl Reconciler {
 /// How often a record that keeps changing is read again before it is left to whoever changes it.
 const ROUNDS: usize = 3;
 
-/// Returns when a record has become or changed while being indeterminate. Where watching isn't allowed, never: then
-/// the list alone is looked through.
-async fn told(watch: &mut Option<Watch>) {
-    loop {
-        let Some(open) = watch else { return std::future::pending().await };
-        match open.changed().await {
-            Ok(change) if change.indeterminate.is_empty() => {}
-            Ok(_) => return,
-            Err(error) => {
-                tracing::debug!(%error, "changes are not watched");
-                *watch = None;
-            }
-        }
-    }
+fn lock(pass: &Mutex<Pass>) -> MutexGuard<'_, Pass> {
+    pass.lock().unwrap_or_else(PoisonError::into_inner)
 }

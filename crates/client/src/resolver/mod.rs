@@ -3,26 +3,15 @@
 //! A [`Resolver`] answers "did this happen?". A [`Settler`] asks it, about one record or about all open ones, and
 //! records the answers.
 //!
-//! An application's [`Reconciler`](crate::Reconciler) does the same job with a closure. Both reserve a record and give
-//! their verdict through `reconcile::investigation`, which has the rule for when `no_effect` counts. They differ in how
-//! they schedule their questions:
-//!
-//! | | `Reconciler` | `Settler` |
-//! | --- | --- | --- |
-//! | Asks about | indeterminate records | those, and abandoned `retake` records |
-//! | Lists them | when the watch reports one, and every 10 s by default | about twice a second |
-//! | Runs the questions | in the caller's task, a page at a time | in tasks of their own, with a time limit |
-//! | Reserves a record | once, for 60 s by default | for 4 s at a time, while the question lasts |
-//! | After `unknown`, waits | as long as the finding says | by the record's age, under a rate limit |
-//! | A `no_effect` that is too early | is dropped | is recorded as `unknown` |
-//! | A record that changes meanwhile | is read again, for up to three rounds | is left to the next listing |
+//! An application's [`Reconciler`](crate::Reconciler) does the same job with a closure. Both run the loop of
+//! `reconcile::sweep`, and give their verdicts through `reconcile::investigation`. A resolver is another system, which may
+//! hang or be overloaded, so a `Settler` adds a time limit for each question, a backoff and a rate limit.
 
 mod http;
 mod message;
-mod repeats;
+mod schedule;
 mod settler;
 mod signature;
-mod sweep;
 
 use futures_util::future::BoxFuture;
 

@@ -18,7 +18,7 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 
-use super::{Resolver, sweep::Sweep};
+use super::{Resolver, schedule};
 use crate::{
     Client, Error, Finding, Unresolved,
     reconcile::investigation::{Investigation, Investigator, default_services},
@@ -242,7 +242,7 @@ impl Settler {
     /// # Errors
     /// If the records can't be listed, or the token is refused.
     pub async fn run_once(&self) -> Result<(), Error> {
-        Sweep::new(self).once().await
+        schedule::once(self).await
     }
 
     /// Keeps settling open records until the future is dropped.
@@ -258,7 +258,7 @@ impl Settler {
     /// # Errors
     /// As for [`run`](Self::run).
     pub async fn run_reporting(&self, listed: impl Fn(u64)) -> Result<Infallible, Error> {
-        Sweep::new(self).forever(listed).await
+        schedule::forever(self, listed).await
     }
 
     /// Waits until the open questions are answered and recorded. No new one starts while the result is held.

@@ -240,3 +240,42 @@ async fn a_credential_that_is_not_taken_ends_the_loop() {
     let error: Error = ended.unwrap().unwrap_err();
     assert_eq!(error.code(), Some(Code::Forbidden));
 }
+
+#[tokio::test]
+async fn a_credential_that_may_only_list_ends_the_loop() {
+    let server = serve(|call, _| match call {
+        Call::Investigate(_) => Reply::Status(refused_call(Code::Forbidden, None)),
+        call => one_record(call),
+    })
+    .await;
+    let reconciler = Reconciler::new(&server.client().await, "test");
+    let ended = timeout(Duration::from_secs(5), reconciler.run(async |_| panic!("nothing is to be asked"))).await;
+    assert_eq!(ended.unwrap().unwrap_err().code(), Some(Code::Forbidden));
+}
+
+#[tokio::test]
+async fn a_slow_question_is_asked_once_and_does_not_hold_up_a_later_record() {
+    let server = serve(|call, before| match call {
+        Call::List(_) if before > 1 => {
+            let later = v1::Record { fence: 2, ..indeterminate(20) };
+            Reply::Pages(vec![v1::ListAnswer { records: vec![indeterminate(8), later], ..Default::default() }], false)
+        }
+        Call::Investigate(request) => Reply::Record(Box::new(v1::Record {
+            downstream_key: request.version().to_string(),
+            ..indeterminate(request.version() + 1)
+        })),
+        call => one_record(call),
+    })
+    .await;
+    let (asked, mut questions) = tokio::sync::mpsc::unbounded_channel();
+    let reconciler = Reconciler::new(&server.client().await, "test").every(Duration::from_millis(100));
+    let running = reconciler.run(async |unresolved| {
+        asked.send(unresolved.downstream_key).unwrap();
+        std::future::pending().await
+    });
+    let first_two = async { [questions.recv().await.unwrap(), questions.recv().await.unwrap()] };
+    tokio::select! {
+        ended = running => panic!("{ended:?}"),
+        keys = timeout(Duration::from_secs(30), first_two) => assert_eq!(keys.unwrap(), ["8", "20"]),
+    }
+}

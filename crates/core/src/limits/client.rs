@@ -55,8 +55,8 @@ pub const CLIENT_LEADER_UNREACHABLE_MS: u64 = 300_000;
 pub const CLIENT_LEASE_PERCENT: u32 = 95;
 /// How often a lease is renewed within its duration.
 pub const CLIENT_RENEWALS_PER_LEASE: u32 = 3;
-/// Most records that a reconciler remembers as postponed until their next check.
-pub const RECONCILER_POSTPONED_MAX: usize = 10_000;
+/// Most records that a reconciler remembers a backoff for. Others are merely asked about sooner.
+pub const RECONCILER_DEFERRED_MAX: usize = 100_000;
 /// Default number of records that a reconciler checks concurrently.
 pub const RECONCILER_AT_ONCE: usize = 8;
 /// Default interval at which a reconciler goes through the list, ms.
