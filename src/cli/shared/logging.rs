@@ -6,8 +6,6 @@ use clap::{Args, ValueEnum};
 use semel_node::config::{Source, serve_log};
 use tracing_subscriber::{EnvFilter, Layer, Registry, layer::SubscriberExt, reload, util::SubscriberInitExt};
 
-use super::log_filter;
-
 /// Overrides every other log filter.
 const LOG_VARIABLE: &str = "SEMEL_LOG";
 
@@ -47,7 +45,7 @@ impl Filter {
             Err(error) => return tracing::error!(%error, "could not reload the log filter; keeping the current one"),
         };
         let in_force = handle.with_current(ToString::to_string).unwrap_or_default();
-        match log_filter::parse(&named) {
+        match EnvFilter::try_new(&named) {
             Ok(filter) if filter.to_string() == in_force => {}
             // Where it can't be put in force, the subscriber is gone: the process ends.
             Ok(filter) => {
@@ -62,8 +60,7 @@ impl Filter {
 
 /// Logs go to stderr; SEMEL_LOG says which.
 pub(crate) fn init(default: &str, format: Format) -> Filter {
-    let filter = std::env::var(LOG_VARIABLE).ok().and_then(|text| log_filter::parse(&text).ok());
-    let filter = filter.map_or_else(|| log_filter::parse(default), Ok);
+    let filter = EnvFilter::try_from_env(LOG_VARIABLE).or_else(|_| EnvFilter::try_new(default));
     let (filter, handle) = reload::Layer::new(filter.unwrap_or_else(|_| EnvFilter::new(serve_log())));
     let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
     let lines = match format {

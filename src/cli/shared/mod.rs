@@ -8,7 +8,6 @@ pub(super) mod endpoints;
 pub(super) mod failure;
 pub(super) mod given;
 pub(super) mod jobs;
-mod log_filter;
 pub(super) mod logging;
 pub(super) mod progress;
 pub(super) mod recovery;
