@@ -56,11 +56,13 @@ impl<L: Log> Reply<'_, L> {
         {
             return Ok(answer);
         }
+        let is_plain = matches!(request.recovery.kind, ClaimKind::Key);
         if let Ok(Decided { answer, index, .. }) = &decided
             && (request.recovery.kind.call().is_some_and(|call| call.promises)
-                || matches!(answer, data::ClaimAnswer::New { head, .. } if is_resumed(head)))
+                || matches!(answer, data::ClaimAnswer::New { head, .. } if is_resumed(head) || !is_plain))
         {
-            // R53 and R54: the promise and the order are read from this node's state.
+            // The promise (R53), the earlier steps with their order (R54) and the finished items are read from this node's
+            // state. A follower that is behind would leave some out.
             let caught_up = replica.catch_up(*index).await;
             caught_up.map_err(|refusal| Refusal { attempt_id: Some(attempt_id), ..refusal })?;
         }
