@@ -15,10 +15,10 @@
 //!   An item's outcome counts as a new result of its call, so a long mailing with some failures doesn't become overdue
 //!   (R58). Settling an item wakes the call.
 //! - R78 If the provider is down, every item that begins may end up held for a person. So once `limit + 2` items in a
-//!   row have begun without an outcome, each further one waits twice as long as the last. `limit` is how many items the
-//!   step runs at once. Example: the mail server times out on every mail. With `limit=1`, three are tried without a
-//!   delay, the fourth after 2 s, and the fifth 4 s later. For a staged item, which is claimed ahead and begun later,
-//!   the limit is 1.
+//!   row have begun without an outcome, each further one waits twice as long as the last, up to an hour. `limit` is how
+//!   many items the step runs at once. Example: the mail server times out on every mail. With `limit=1`, three are tried
+//!   without a delay, the fourth after 2 s, and the fifth 4 s later. For a staged item, which is claimed ahead and begun
+//!   later, the limit is 1.
 //! - R95 An item can end in the same ways as a step. One that asks for a person is held, even under `resend`. One that
 //!   waits for its outcome is no failure for R78, because its provider has answered. One that is released, because it
 //!   had no effect, counts toward R78 only the first time, and delays the next item by 30 s at most. So a few addresses

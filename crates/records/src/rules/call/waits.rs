@@ -9,7 +9,7 @@
 //!   doesn't count as indeterminate, because nothing is wrong. Example: a bank transfer is pending for three days, and
 //!   raises no alert. The key is never freed or cancelled, because the caller may have acted on the wait's data. After
 //!   28 days without a new result, the call is held as overdue.
-//! - R62 A *wake* tells a call that its outcome may have arrived, and finds the call by one of its labels. Every
+//! - R62 A *wake* tells a call that its outcome may have arrived, and finds the call by its key or a label. Every
 //!   waiting step then runs once more, even if the wake came while the attempt was running. Example: a webhook arrives
 //!   just after the step has seen "pending", and before its wait is stored. The steps also run again after a new label
 //!   and after a restore, because a wake may have been missed then. A wake shortens only a wait, a backoff and a pause
@@ -21,7 +21,7 @@
 //! - R82 A wake finds a call by every value that its label has had, until the call has nothing left to do. Example: a
 //!   call sets `payment` to the id of a first payment, and then to that of a second. A late webhook for the first still
 //!   wakes it. Setting a label makes the waiting steps run again (R62), but only the first time for each value.
-//!   Otherwise every replay would set it again, and cut every wait short.
+//!   Otherwise every replay would set it again, and cut every wait short. Only a call's first 512 values wake it.
 
 use std::sync::Arc;
 
