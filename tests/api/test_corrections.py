@@ -104,3 +104,18 @@ def test_the_console_corrects_a_result_and_a_refusal(api: Api) -> None:
         person.send(person.choices(call.record)["correct", "ship"] | {field: json.dumps(RIGHT)})
         step = call.read("ship")
         assert (json.loads(base64.b64decode(step["outcome"]["body"])), step["outcome_kind"]) == (RIGHT, kind)
+
+
+def test_a_read_that_fails_on_a_value_leaves_it_correctable(api: Api) -> None:
+    call = mistyped(api)
+    for _ in range(2):
+        assert replay(call) != RIGHT
+        look = call.reach("look", method="retry")
+        call.api("suspend", record=call.name_of("look"), fence=look["fence"], reason="no such parcel")
+        call.fail()
+    record = call.read()
+    assert (record["waits_for"], record["fails_after_verdict"]) == ("person", True)
+    assert give(call, "ship", RIGHT, correct=True)["state"] == "completed"
+    late = call.api("complete", record=call.name_of("look"), fence=look["fence"], outcome=outcome("of the wrong one"))
+    assert late["code"] == "stale_fence"
+    assert replay(call) == RIGHT

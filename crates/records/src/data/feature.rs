@@ -104,4 +104,5 @@ features! {
     10 SteeredVersions  "R50: a `stop` or a `continue` can name the version that the operator saw."
     10 AgeByClocks      "R5: a request is not too old because cluster time is ahead of every clock."
     10 ItemsAsSteps     "R78, R79, R95 and R96: items run side by side and fail as steps do, and a restore takes one decision."
+    10 OpenReads        "R90: a read without a result doesn't make the value of a verdict final."
 }

@@ -34,7 +34,13 @@ impl Model {
             });
             placed.or(self.records.get(step).filter(|one| !one.is_over(self.now)).map(|one| one.grant.fence))
         };
-        let mut others = steps.all().chain(steps.path.failed.keys()).filter(|step| *step != of);
+        let is_open_read = |step: &RecordRef| {
+            let state = self.records.get(step).filter(|one| !one.is_over(self.now)).map(|one| &one.state);
+            self.level >= 10
+                && function.reads.contains(step)
+                && !matches!(state, Some(State::Done(_) | State::Owned(Some(_))))
+        };
+        let mut others = steps.all().chain(steps.path.failed.keys()).filter(|step| *step != of && !is_open_read(step));
         let is_whole = !self.follows_loss(grant) || self.stood_still(grant);
         (is_open(&word)
             && steps.has(of)
@@ -74,6 +80,17 @@ impl Model {
         record.note(now, "resolved", None);
         let done = Done { outcome: outcome.clone(), is_stored, corrected_at: Some(self.position), ..done };
         self.put(of, Record { cleared: self.position, state: State::Done(done), ..record })
+    }
+
+    /// Whether this attempt at a read began between a verdict on a step of its call and the correction of that verdict.
+    pub(super) fn reads_old_value(&self, of: &RecordRef, grant: &Grant, fence: u64) -> bool {
+        let steps = grant.step_of.as_ref().and_then(|call| self.records.get(call)?.grant.steps.as_ref());
+        steps.filter(|steps| steps.reads().any(|read| read == of)).into_iter().flat_map(|steps| steps.all()).any(
+            |step| {
+                matches!(self.records.get(step), Some(Record { state: State::Done(done), .. })
+                if done.given_at < Some(fence) && done.corrected_at > Some(fence))
+            },
+        )
     }
 
     /// Whether a step of a call was corrected after this attempt at it began.

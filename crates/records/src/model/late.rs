@@ -44,7 +44,10 @@ impl Model {
     /// The success of an attempt that a verdict has freed.
     pub(super) fn overrule(&mut self, of: &RecordRef, fence: u64, outcome: &ProposedOutcome) -> Option<Said> {
         let record = self.returned(of).filter(|Record { grant, .. }| {
-            !self.is_refusal && grant.steps.is_none() && (grant.fence == fence || grant.earlier.contains(&fence))
+            !self.is_refusal
+                && grant.steps.is_none()
+                && (grant.fence == fence || grant.earlier.contains(&fence))
+                && !self.reads_old_value(of, grant, fence)
         })?;
         let request = record.grant.step_of.as_ref().map(Name::of);
         let said = self.complete(of, record, fence, outcome);

@@ -94,6 +94,9 @@ impl Model {
             (OwnerAction::Complete(_), State::Done(_)) => Said::Refused(Code::OutcomeImmutable),
             (_, State::Done(_)) => Said::Refused(Code::WrongState),
             (OwnerAction::Complete(_), _) if self.is_corrected_since(&record.grant) => Said::Refused(Code::StaleFence),
+            (OwnerAction::Complete(_), _) if self.reads_old_value(of, &record.grant, fence) => {
+                Said::Refused(Code::StaleFence)
+            }
             (OwnerAction::Complete(_), _) if !self.may_end(of) => Said::Refused(Code::WrongState),
             (OwnerAction::Complete(outcome), _) => self.complete(of, record, fence, outcome),
             (OwnerAction::Begin(_) | OwnerAction::Renew(_) | OwnerAction::Checkpoint(_), _) => match word {
@@ -178,7 +181,7 @@ impl Model {
                 let is_kept = matches!(word, Word::Completed);
                 (is_kept && done.fence == fence && done.outcome.digest == outcome.digest).then(|| self.changed(&record))
             }
-            _ if self.is_outdated(of, &record.grant, fence) => None,
+            _ if self.is_outdated(of, &record.grant, fence) || self.reads_old_value(of, &record.grant, fence) => None,
             (Word::Owned { lapsed: false }, State::Owned(waiting))
                 if record.grant.fence != fence && record.grant.steps.is_none() =>
             {

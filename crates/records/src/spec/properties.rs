@@ -731,7 +731,7 @@ fn corrections() -> impl Strategy<Value = Vec<Line>> {
         "on_failure=retry; suspend s fence=own in_flight person",
         "link=remote; suspend s fence=own",
     ];
-    const ACTS: [&str; 28] = [
+    const ACTS: [&str; 34] = [
         "correct s version=now body=right",
         "correct s version=now body=right",
         "correct s version=now body=*5000 terms=large",
@@ -747,6 +747,14 @@ fn corrections() -> impl Strategy<Value = Vec<Line>> {
         "complete a fence=own",
         "complete s fence=own",
         "claim r of=a on_failure=retry result",
+        "claim r of=a on_failure=retry",
+        "claim a steps runner=worker supports=calls,later; claim s of=a on_failure=hold; claim r of=a on_failure=retry; \
+         suspend r fence=own; suspend a fence=own",
+        "claim a steps runner=worker supports=calls,later; claim s of=a on_failure=hold; claim r of=a on_failure=retry; \
+         suspend a fence=own; correct s version=now body=read",
+        "complete r fence=own",
+        "complete r fence=before",
+        "resolve r version=now verdict=no_effect",
         "claim t of=a on_failure=hold",
         "claim t of=a on_failure=hold; release t fence=own evidence=log",
         "claim u of=a on_failure=resend resend_for=1h; complete u fence=own",

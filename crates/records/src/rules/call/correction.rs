@@ -1,34 +1,36 @@
 //! Replaces the value that a verdict gave a step, while nothing rests on it (R90 and R91).
 //!
-//! A mistyped value makes every attempt at the call fail before its next step. Such an attempt leaves nothing behind, so
-//! the call is still one run of its function if the next attempt gets another value.
+//! A mistyped value makes every attempt at the call fail, before its next step or in a read (R46). Such an attempt leaves
+//! no effect and no result behind, so the call is still one run of its function if the next attempt gets another value.
 //!
 //! A correction keeps the moment of the verdict, and with it the step's place in the order (R54). It moves `cleared`.
 //!
 //! # Rules
 //!
 //! - R90 The value that a verdict gave a step can be replaced while nothing rests on it: the call is open and has lost
-//!   no step, no attempt runs, and no step has begun since the verdict. A result stays a result, and a refusal a
-//!   refusal. The call is then due. Example: a person types a tracking number as a number where the code expects text,
-//!   and every attempt fails on it.
-//! - R91 An attempt that began before a correction records no result, because it may have used the old value.
+//!   no step, no attempt runs, and no step has begun since the verdict, except for reads that have no result. A result
+//!   stays a result, and a refusal a refusal. The call is then due. Example: a person gives `charge` a wrong id, and the
+//!   next step, which looks that charge up, fails in every attempt.
+//! - R91 An attempt that began before a correction records no result, because it may have used the old value. This holds
+//!   for an attempt at the call, and for one at a read that began after the verdict. Example: a slow look-up of the wrong
+//!   id answers after the id was corrected. The read runs again.
 
 use std::sync::Arc;
 
 use semel_core::{
-    id::{Position, Tenant, Time},
+    id::{Fence, Position, Tenant, Time},
     refusal::{Code, Refusal},
 };
 
 use super::{attempts, calls, path, waits};
 use crate::{
     data::{
-        Answer, AuditKind, Completed, Grant, Head, Moment, Name, OutcomeDetails, OutcomeKind, RecordRef, Resolve, Row,
-        RowKind, Standing, Stored, Terms, Verdict, VerdictWord,
+        Answer, AuditKind, Completed, Feature, Head, Moment, Name, OutcomeDetails, OutcomeKind, RecordRef, Resolve,
+        Row, RowKind, Standing, Stored, Terms, Verdict, VerdictWord,
     },
     rules::{
         admin::{policy::effective, tenant::open_tenant},
-        answers::{not_found, stale},
+        answers::not_found,
         index::{change::load_for_update, history::add_row},
         key::{completion::Completion, details, read, reconcile},
         restore::{backup_calls, losses},
@@ -41,7 +43,7 @@ pub fn is_possible(state: &impl State, step: &RecordRef, head: &Head, now: Time)
     open_call(state, step, head, now).is_ok()
 }
 
-/// Whether a call keeps failing after a verdict, before any further step. The verdict's value is the likely cause.
+/// Whether a call keeps failing after a verdict, before any further step has an effect or a result. The verdict's value is the likely cause.
 pub fn is_called_for(state: &impl State, record: &RecordRef, call: &Head, now: Time) -> bool {
     let Some((progress, grant)) = call.terms.progress().zip(call.grant()) else { return false };
     let was_tried = |step: RecordRef| {
@@ -84,17 +86,28 @@ fn open_call(
              resolve it",
         );
     }
-    let is_earlier = |other: Name| {
+    let is_independent = |other: Name| {
         other == Name::of(step)
             || last_start(state, &step.tenant, &call.terms, other, now).is_some_and(|at| at < done.completed.position)
+            || is_open_read(state, &step.tenant, &call.terms, other, now)
     };
-    if !call.terms.all_steps().chain(path::released(&call.terms)).all(is_earlier) {
+    if !call.terms.all_steps().chain(path::released(&call.terms)).all(is_independent) {
         return Err(
             "another step has begun since the verdict and may have used its value, so that is final; finish the call \
              by hand and resolve it",
         );
     }
     Ok((record, call))
+}
+
+/// Whether a step is a read that has no result, and no late report that would become one (R25).
+fn is_open_read(state: &impl State, tenant: &Tenant, call: &Terms, step: Name, now: Time) -> bool {
+    let record = step.within(tenant);
+    call.reads().contains(&step)
+        && read::completion(state, &record, now).is_none()
+        && state.load(&record).is_none_or(|head| head.terms.waiting.is_none())
+        // Below level 10, any step that has begun makes the value final.
+        && Feature::OpenReads.is_on(state.globals())
 }
 
 /// Where a step's last attempt began, if that is still known. One that has a place of its own (R54) counts from there:
@@ -161,15 +174,21 @@ pub(crate) fn apply(
     Ok(answer)
 }
 
-/// R91: refuses the result of an attempt that may have read a value which has been corrected since. The attempt has
+/// R91: whether the attempt with this fence may have used a value that has been corrected since. Its call's attempt has
 /// ended or lost its lease, so it can't start a step either (R30).
-pub(crate) fn check_result(state: &impl State, tenant: &Tenant, call: &Terms, attempt: &Grant) -> Result<(), Refusal> {
-    let is_newer = |step: Arc<Head>| {
-        given(&step).is_some_and(|done| step.cleared > done.completed.position.max(attempt.granted.position))
+pub(crate) fn used_old_value(state: &impl State, record: &RecordRef, terms: &Terms, fence: Fence) -> bool {
+    let began = Position(fence.0);
+    // The positions of the verdict and of its last correction, for each corrected step.
+    let corrections = |call: &Terms| -> Vec<(Position, Position)> {
+        let steps = call.all_steps().filter_map(|step| state.load(&step.within(&record.tenant)));
+        let spans = steps.filter_map(|step| Some((given(&step)?.completed.position, step.cleared)));
+        spans.filter(|(verdict, corrected)| verdict < corrected).collect()
     };
-    if call.all_steps().filter_map(|step| state.load(&step.within(tenant))).any(is_newer) {
-        Err(stale())
-    } else {
-        Ok(())
+    if terms.is_call() {
+        return corrections(terms).iter().any(|(_, corrected)| began < *corrected);
     }
+    let call = terms.step_of.and_then(|call| state.load(&call.within(&record.tenant)));
+    call.filter(|call| call.terms.reads().contains(&Name::of(record))).is_some_and(|call| {
+        corrections(&call.terms).iter().any(|(verdict, corrected)| (verdict..corrected).contains(&&began))
+    })
 }

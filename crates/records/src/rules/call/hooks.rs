@@ -31,7 +31,7 @@ pub(crate) use super::steps::is_optional as is_optional_step;
 // Outcomes, also late ones.
 pub(crate) use super::calls::complete as complete_call;
 pub(crate) use super::checks::note_lost_success;
-pub(crate) use super::correction::check_result as check_uncorrected;
+pub(crate) use super::correction::used_old_value;
 pub(crate) use super::late_step::attach as attach_late_step;
 pub(crate) use super::path::check_result as check_path;
 pub(crate) use super::steps::check_finished as check_steps_finished;

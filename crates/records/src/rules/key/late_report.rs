@@ -153,7 +153,8 @@ impl Report<'_> {
         let Self { record, fence, outcome, is_refusal, moment } = self;
         let head = trace
             .before_verdict(moment)
-            .filter(|head| head.was_granted(fence) && !head.terms.has_steps() && !is_refusal);
+            .filter(|head| head.was_granted(fence) && !head.terms.has_steps() && !is_refusal)
+            .filter(|head| !hooks::used_old_value(state, record, &head.terms, fence));
         let Some((head, grant)) = head.as_ref().and_then(|head| Some((head, head.grant()?))) else { return Ok(None) };
         let completion =
             Completion { record, head, grant, outcome, is_refusal, fence, moment, is_by_other: grant.fence() != fence };
@@ -209,6 +210,7 @@ impl Report<'_> {
             }
             Standing::Cancelled { .. } => Ok(None),
             _ if self.is_outdated(state, head, grant) => Ok(None),
+            _ if hooks::used_old_value(state, record, &head.terms, fence) => Ok(None),
             // An attempt at a request with steps has no effect of its own, so a report need not wait for it.
             Standing::InProgress { lapsed: false, .. } if grant.fence() != fence && !head.terms.has_steps() => {
                 if head.terms.waiting.is_none() && !planted!(WaitingReportDropped) {

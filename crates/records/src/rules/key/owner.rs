@@ -302,11 +302,11 @@ impl CurrentOwner<'_> {
         }
         let Some(grant) = self.stored.grant() else { return Err(wrong_state(StateWord::Absent)) };
         let (record, head, moment) = (self.record(), &*self.stored, self.moment);
+        if hooks::used_old_value(state, record, &head.terms, grant.fence()) {
+            return Err(stale());
+        }
         match head.terms.role() {
-            Role::Call(function) => {
-                hooks::check_uncorrected(state, &record.tenant, &head.terms, grant)?;
-                hooks::check_path(state, record, &head.terms, function, is_refusal, moment.at)?
-            }
+            Role::Call(function) => hooks::check_path(state, record, &head.terms, function, is_refusal, moment.at)?,
             Role::Request(_) => request_outcome::check_result(state, record, &head.terms, is_refusal, moment.at)?,
             Role::Key | Role::Step => {}
         }

@@ -23,6 +23,7 @@ const RELEASES: &[(&str, RangeInclusive<u32>)] = &[
     ("0.7.0", 8..=9),
     ("0.7.0-2", 9..=9),
     ("0.7.0-3", 9..=9),
+    ("0.7.0-4", 9..=9),
 ];
 
 /// The answers that a check can be given without changing a hash.
@@ -59,6 +60,7 @@ const EXEMPT: &[(&str, Unnoticed)] = &[
     ("rules/call/released.rs keep ItemsAsSteps", Unnoticed::Off),
     ("rules/index/change.rs count_item ItemsAsSteps", Unnoticed::Off),
     ("rules/restore/lost_items.rs ask ItemsAsSteps", Unnoticed::Off),
+    ("rules/call/correction.rs is_open_read OpenReads", Unnoticed::Off),
     // These store the level and choose its version byte, and both are in the hash of the state.
     ("rules/admin/cluster.rs form level", Unnoticed::Both),
     ("rules/admin/cluster.rs raise_level level", Unnoticed::Both),
