@@ -394,7 +394,10 @@ async fn where_nothing_happened_the_key_is_free_and_its_history_is_shown() {
     let get = async |key: &str| browser.get(&format!("/console/record?operation=charge&key={key}"), &cookie).await;
     let (status, page) = get("no-effect").await;
     assert_eq!(status, StatusCode::OK);
-    assert!(page.contains("free</strong>") && page.contains("unknown outcome") && !page.contains("not_found"), "{page}");
+    assert!(
+        page.contains("free</strong>") && page.contains("unknown outcome") && !page.contains("not_found"),
+        "{page}"
+    );
     assert_eq!(get("no-record").await.0, StatusCode::NOT_FOUND);
 }
 
