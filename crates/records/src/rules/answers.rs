@@ -27,7 +27,11 @@ pub(super) fn stale() -> Refusal {
 
 /// `wrong_state`, naming the state.
 pub(super) fn wrong_state(state: StateWord) -> Refusal {
-    Refusal::new(Code::WrongState, format!("the record is {}, which does not allow this command", state.as_str()))
+    let state = match state {
+        StateWord::Indeterminate => "the record's outcome is unknown".to_owned(),
+        _ => format!("the record is {}", state.as_str().replace('_', " ")),
+    };
+    Refusal::new(Code::WrongState, format!("{state}, which does not allow this command"))
 }
 
 /// What a command answers of the state that it left.
