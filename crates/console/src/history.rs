@@ -1,7 +1,10 @@
 //! A request's timeline, and the last verdict in it.
 
 use maud::{Html, html};
-use semel_api::service::describe::{entry::Entry, timeline::Event};
+use semel_api::{
+    auth::People,
+    service::describe::{entry::Entry, timeline::Event},
+};
 use semel_core::id::Time;
 
 use super::html::{relative, timestamp};
@@ -10,15 +13,15 @@ use super::html::{relative, timestamp};
 const UNFOLDED_MAX: usize = 30;
 
 /// The last verdict that a resolver or a person gave on the latest attempt, with its evidence.
-pub(super) fn last_answer(entry: &Entry, now: Time) -> Option<Html> {
+pub(super) fn last_answer(entry: &Entry, people: &People, now: Time) -> Option<Html> {
     let event = entry.last_answer()?;
     Some(html! {
         span.answer { (event.detail.as_deref().unwrap_or_default()) }
-        span.hint { " (" @if let Some(actor) = &event.actor { (actor) ", " } (relative(event.at, now)) ")" }
+        span.hint { " (" @if let Some(actor) = &event.actor { (people.name(actor)) ", " } (relative(event.at, now)) ")" }
     })
 }
 
-pub(super) fn timeline(events: &[Event]) -> Html {
+pub(super) fn timeline(events: &[Event], people: &People) -> Html {
     let list = |events: &[Event]| {
         html! {
             ol.timeline {
@@ -27,7 +30,7 @@ pub(super) fn timeline(events: &[Event]) -> Html {
                         span.hint { (timestamp(event.at)) } " "
                         @if let Some(name) = &event.name { (name) " " }
                         strong { (event.what) }
-                        @if let Some(actor) = &event.actor { " by " (actor) }
+                        @if let Some(actor) = &event.actor { " by " (people.name(actor)) }
                         @if let Some(detail) = &event.detail { div { (detail) } }
                     }
                 }

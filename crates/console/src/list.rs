@@ -155,7 +155,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
                 @if let Some(step) = next(view) { div { span.hint { "Next: " } (step) } }
                 @if let Some(service) = &record.recovery.service { div.hint { "Service: " (service) } }
                 @if record.attempt > u32::from(request.recovery.has_steps) { div.hint { "Attempts: " (record.attempt) } }
-                @if let Some(answer) = history::last_answer(focus, self.node.time()) { div { span.hint { "Last answer: " } (answer) } }
+                @if let Some(answer) = history::last_answer(focus, &session.people, self.node.time()) { div { span.hint { "Last answer: " } (answer) } }
                 @if let Some(point) = &record.checkpoint { div.hint { "Last checkpoint: " (point.name.as_str()) } }
                 @if blocked > 0 { div.hint { "Blocked retries: " (units::count(blocked)) } }
                 @if let Some(hold) = &record.investigation { div.hint { "Reserved by " (session.people.name(&hold.actor)) } }

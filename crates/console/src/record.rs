@@ -79,10 +79,9 @@ impl<C: Calls, O: Observed> Console<C, O> {
         let Some(view) = self.views(caller, vec![id], Detail::Contents).await?.pop() else {
             let mut events = self.events_of(caller, id).await?;
             for event in &mut events {
-                event.actor = event.actor.as_deref().map(|actor| session.people.name(actor));
                 event.detail = event.detail.as_deref().map(|text| session.people.named_in(text));
             }
-            return freed(id, &events, page);
+            return freed(id, &events, &session.people, page);
         };
         let (subject, request) = (view.subject(), view.record());
         let mut forms = html! {};
@@ -99,7 +98,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
             h1.prose { (subject.name) " " (labels(own_labels(request))) (key_without_labels(subject)) }
             (outer_link(&view))
             p.prose id="summary" { (badges(subject)) " " (sentence(&view.summary())) }
-            (cause(&view, now))
+            (cause(&view, &session.people, now))
             @if let Some(advice) = view.advice.iter().find(|advice| !advice.text.is_empty()).filter(|it| !it.is_warning) {
                 @if view.entries.len() == 1 { p.prose id="next-step" { (sentence(&advice.text)) } }
             }
@@ -116,11 +115,11 @@ impl<C: Calls, O: Observed> Console<C, O> {
                         summary { "Details" }
                         dl {
                             (names(&request.id))
-                            @if let Some(answer) = history::last_answer(subject, now) { (fact("Last answer", answer)) }
+                            @if let Some(answer) = history::last_answer(subject, &session.people, now) { (fact("Last answer", answer)) }
                             (facts(&view, &session.people, now))
                         }
                     }
-                    (history::timeline(&view.timeline()))
+                    (history::timeline(&view.timeline(), &session.people))
                     @if view.may_lack_items { p.hint { "The timeline may lack some settled items. The audit log, under Events, has every verdict." } }
                 }
                 @if !forms.clone().into_string().is_empty() { section id="actions" { (forms) } }
@@ -199,7 +198,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
 }
 
 /// A key that was released or resolved as `no_effect` has a history but no record.
-fn freed(id: &RecordId, events: &[HistoryEvent], page: &mut Page) -> Result<(), Refusal> {
+fn freed(id: &RecordId, events: &[HistoryEvent], people: &People, page: &mut Page) -> Result<(), Refusal> {
     if events.is_empty() {
         return Err(Refusal::new(Code::NotFound, "nothing is recorded under this name; search for its key or label"));
     }
@@ -207,7 +206,7 @@ fn freed(id: &RecordId, events: &[HistoryEvent], page: &mut Page) -> Result<(), 
     page.push(html! {
         p id="summary" { (state(StateWord::Absent)) " The request had no effect. The next request with this key will run." }
         dl.card { (names(id)) }
-        (history::timeline(&timeline::of_free_key(events)))
+        (history::timeline(&timeline::of_free_key(events), people))
     });
     Ok(())
 }
@@ -219,7 +218,7 @@ fn key_without_labels(subject: &Entry) -> Html {
 }
 
 /// What has gone wrong, and what somebody has found out since.
-fn cause(view: &View, now: Time) -> Html {
+fn cause(view: &View, people: &People, now: Time) -> Html {
     html! {
         @if let Some(note) = view.note() {
             p.prose id="cause" {
@@ -227,7 +226,7 @@ fn cause(view: &View, now: Time) -> Html {
                 @if view.focus().record.state == StateWord::Indeterminate { span.hint { " (" (relative(view.focus().record.since, now)) ")" } }
             }
         }
-        @if let Some(answer) = history::last_answer(view.subject(), now).filter(|_| view.subject().is_held()) {
+        @if let Some(answer) = history::last_answer(view.subject(), people, now).filter(|_| view.subject().is_held()) {
             p.prose { strong { "Last answer: " } (answer) }
         }
     }

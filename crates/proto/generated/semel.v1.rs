@@ -2850,7 +2850,7 @@ pub struct DueRequest {
     #[prost(string, repeated, tag = "6")]
     pub supports: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// If no call is due, wait this long for one, ms. More than 30000 counts as that. The answer may be empty earlier,
-    /// such as when the node stops. A node gives a call to one such request, and to another if it is not claimed within
+    /// such as when the node stops. A node gives a call to one such request, and to others if it is not claimed within
     /// 500 ms, so set `limit` to the calls that you can start. Cannot be combined with `before`.
     #[prost(uint32, optional, tag = "7")]
     pub wait_ms: ::core::option::Option<u32>,
@@ -3297,6 +3297,9 @@ pub struct ViewEvent {
     /// The reason or the evidence.
     #[prost(string, optional, tag = "5")]
     pub detail: ::core::option::Option<::prost::alloc::string::String>,
+    /// What people call the `actor`, such as the note of their token.
+    #[prost(string, optional, tag = "6")]
+    pub actor_name: ::core::option::Option<::prost::alloc::string::String>,
 }
 impl ::prost::Name for ViewEvent {
     const NAME: &'static str = "ViewEvent";

@@ -7,10 +7,7 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
-use semel_api::{
-    auth::people::is_name_of,
-    settle::{self, Held, Selection},
-};
+use semel_api::settle::{self, Held, Selection};
 use semel_core::json::Json;
 use semel_runtime::clock::{Clock, SystemClock};
 
@@ -334,11 +331,13 @@ impl History {
         let view = view::of(&node, &Members::of(&record).json()).ok().flatten();
         // A history has the stored actors, and the view has the names of those who have decided something.
         let decisions = view.iter().flat_map(|view| show::elements(view, "events"));
-        let names: Vec<String> = decisions.map(|event| show::member(event, "actor")).collect();
+        let names: Vec<_> =
+            decisions.map(|event| ["actor", "actor_name"].map(|path| show::member(event, path))).collect();
         let row = |event: &Json| {
             let [at, index, kind, fence, actor, detail] =
                 ["at", "index", "kind", "fence", "actor", "detail"].map(|path| show::member(event, path));
-            let name = names.iter().find(|name| is_name_of(name, &actor)).cloned();
+            let name =
+                names.iter().find(|[known, name]| *known == actor && !name.is_empty()).map(|[_, name]| name.clone());
             vec![at, index, kind, fence, name.unwrap_or(actor), detail]
         };
         let rows: Vec<Vec<String>> = events.iter().map(row).collect();

@@ -154,7 +154,7 @@ impl Naming<'_> {
             members.iter_mut().filter(|(name, _)| name == "state").for_each(|(_, word)| *word = state(view).into());
         }
         print!("\n{}", show::answer(&fields));
-        let row = |event| ["at", "name", "what", "actor", "detail"].map(|path| member(event, path)).to_vec();
+        let row = |event| ["at", "name", "what", "actor_name", "detail"].map(|path| member(event, path)).to_vec();
         let events: Vec<_> = elements(view, "events").iter().map(row).collect();
         print!("{}", table(view));
         if !events.is_empty() {

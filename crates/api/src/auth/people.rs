@@ -62,11 +62,6 @@ fn mark(id: &TokenId) -> String {
     format!(" (token {})", &id_text(id)[..SHOWN_ID_CHARS])
 }
 
-/// Whether [`People::name`] has given this name to the token of this actor.
-pub fn is_name_of(name: &str, actor: &str) -> bool {
-    actor.strip_prefix(TOKEN_ACTOR_PREFIX).and_then(parse_id).is_some_and(|id| name.ends_with(&mark(&id)))
-}
-
 /// The tokens that a text names as actors, each with its byte offset.
 pub(crate) fn mentions(text: &str) -> impl Iterator<Item = (usize, TokenId)> {
     text.match_indices(TOKEN_ACTOR_PREFIX).filter_map(|(start, prefix)| {
@@ -100,8 +95,6 @@ mod tests {
         let [known, other] = [1, 2].map(|byte| id_text(&[byte; ID_BYTES]));
         let people = People::of([([1; ID_BYTES], "Zoë".to_owned())].into());
         assert_eq!(people.name(&format!("token:{known}")), "Zoë (token aeaqca)");
-        let name = people.name(&format!("token:{known}"));
-        assert!(is_name_of(&name, &format!("token:{known}")) && !is_name_of(&name, &format!("token:{other}")));
         assert_eq!(people.name("open"), "an anonymous user");
         assert_eq!(
             people.named_in(&format!("open (found by token:{other}) (confirmed by token:{known})")),

@@ -49,7 +49,11 @@ fn view(view: View, detail: Detail) -> v1::View {
         note: view.note(),
         steps: view.steps_line(),
         entries: view.entries[1..].iter().filter(|_| is_detailed).map(entry).collect(),
-        events: if is_detailed { view.timeline().into_iter().map(event).collect() } else { Vec::new() },
+        events: if is_detailed {
+            view.timeline().into_iter().map(|one| event(one, &view)).collect()
+        } else {
+            Vec::new()
+        },
         outer_title: view.outer.as_ref().map(|outer| outer.title.clone()),
         outer: view.outer.map(|outer| outer.id.into()),
         advice: view.advice.into_iter().map(advice).collect(),
@@ -73,8 +77,9 @@ fn entry(entry: &Entry) -> v1::ViewEntry {
     }
 }
 
-fn event(Event { at, name, what, actor, detail }: Event) -> v1::ViewEvent {
-    v1::ViewEvent { at: Some(time(at)), name, what: what.to_owned(), actor, detail }
+fn event(Event { at, name, what, actor, detail }: Event, view: &View) -> v1::ViewEvent {
+    let actor_name = actor.as_ref().and_then(|actor| view.actor_names.get(actor)).cloned();
+    v1::ViewEvent { at: Some(time(at)), name, what: what.to_owned(), actor, actor_name, detail }
 }
 
 fn advice(Advice { subject, text, commands, hint, is_warning: _ }: Advice) -> v1::Advice {

@@ -128,6 +128,9 @@ impl<L: Log> Reader<'_, L> {
         for advice in &mut view.advice {
             advice.text = self.people_in(&advice.text).named_in(&advice.text);
         }
+        let events = view.entries.iter().chain(&view.settled_items).flat_map(|entry| &entry.history);
+        let actors: BTreeSet<_> = events.filter_map(|event| event.actor.as_ref()).collect();
+        view.actor_names = actors.into_iter().map(|one| (one.clone(), self.people_in(one).name(one))).collect();
         Ok(view)
     }
 
@@ -297,11 +300,10 @@ impl<L: Log> Reader<'_, L> {
         Ok(())
     }
 
-    /// A whole history, which is shorter than a page, with people under their names.
+    /// A whole history, which is shorter than a page. Its texts have people under their names.
     fn history(&self, target: &Target) -> Result<Vec<HistoryEvent>, Refusal> {
         let (events, _) = read::events(self.replica, target);
         let named = |event: HistoryEvent| HistoryEvent {
-            actor: event.actor.map(|actor| self.people_in(&actor).name(&actor)),
             detail: event.detail.map(|text| self.people_in(&text).named_in(&text)),
             ..event
         };

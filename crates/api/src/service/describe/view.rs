@@ -1,5 +1,7 @@
 //! Sums up the entries of a view: how the request is doing, why, and what happens next.
 
+use std::collections::BTreeMap;
+
 use semel_core::id::{RecordId, Time};
 use semel_records::{
     data::{OnFailure, StateWord, WHILE_OPEN},
@@ -51,6 +53,8 @@ pub struct View {
     pub advice: Vec<Advice>,
     /// Whether the caller may see arguments and results.
     pub may_read: bool,
+    /// What people call each actor of the histories.
+    pub actor_names: BTreeMap<String, String>,
 }
 
 impl View {
@@ -99,7 +103,7 @@ impl View {
         }
         let advice = advice::of(&entries, caller);
         let may_read = caller.permit(Method::GetOutcome).is_ok();
-        Self { entries, settled_items, may_lack_items: false, outer, advice, may_read }
+        Self { entries, settled_items, may_lack_items: false, outer, advice, may_read, actor_names: BTreeMap::new() }
     }
 
     /// The entry of the record that was asked for.
