@@ -119,3 +119,16 @@ def test_a_read_that_fails_on_a_value_leaves_it_correctable(api: Api) -> None:
     late = call.api("complete", record=call.name_of("look"), fence=look["fence"], outcome=outcome("of the wrong one"))
     assert late["code"] == "stale_fence"
     assert replay(call) == RIGHT
+
+
+def test_a_step_that_a_verdict_has_freed_stays_in_the_timeline(api: Api, box: Sandbox) -> None:
+    call = Call(api, labels={"order": "7"})
+    call.run("charge")
+    call.fail_step("ship", may_have_acted=True)
+    call.fail()
+    box.run("policy", "set", "effect_ms_max=0")
+    freed = box.run("resolve", "order=7", "--step=ship", "--no-effect", "--evidence=no such parcel").stdout
+    assert "free" in freed and "absent" not in freed
+    [view] = api("describe", records=[call.record], detailed=True)["views"]
+    [verdict] = [event for event in view["events"] if event.get("detail") == "no such parcel"]
+    assert (verdict["name"], verdict["actor"], verdict["actor_name"]) == ("ship", "open", "an anonymous user")

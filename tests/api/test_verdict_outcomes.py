@@ -81,6 +81,9 @@ def test_the_command_line_says_what_to_correct(api: Api, box: Sandbox) -> None:
     for status in (20, 2011):
         assert "HTTP status" in box.run(*resolve, f"--completed={right}", f"--status={status}", status=1).stderr
     assert "not JSON" in box.run(*resolve, f"--completed={broken}", status=1).stderr
+    unfilled = ["resolve", name["operation"], name["key"], f"--completed={right}", "--status=201"]
+    assert "content type" in box.run(*unfilled, "--content-type=TYPE", "--evidence=listed", status=1).stderr
+    assert "replace TEXT" in box.run(*unfilled, "--evidence=TEXT", status=2).stderr
     box.run(*resolve, f"--completed={right}", "--status=201", "--header=Location=/orders/7")
     replay = route.send("order-7")
     assert (replay.status, replay.json(), replay.headers["location"]) == (201, {"order": 7}, "/orders/7")

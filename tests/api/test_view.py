@@ -245,7 +245,7 @@ def check_notification(node: Node, orders: list[Order]) -> None:
     first, block = re.fullmatch(r"(.*)\n```\n([^`]*)\n```", text).groups()
     assert not re.search(r"[<>@&\[\]]|://|secret", first + block) and "‹!channel›" in block, text
     wanted = [order.number for order in orders for _ in range(Truth(order).is_held + len(Truth(order).held_items))]
-    named = [int(number) for number in re.findall(r"(?m)^  acme: .*?order=.*?(\d+): ", block)]
+    named = [int(number) for number in re.findall(r"(?m)^  acme: .*?order=.*?(\d+) \(", block)]
     assert f"{len(wanted)} requests need a person" in block and sorted(named) == wanted, text
 
 

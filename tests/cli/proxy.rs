@@ -127,7 +127,10 @@ async fn a_stuck_key_is_logged_and_can_be_resolved_from_this_machine() {
     assert_eq!(order.clone().send(proxy).await.status, 503);
     let log = log(&dir);
     let lines: Vec<_> = log.lines().filter(|line| line.contains("ba7816bf8f01cfea")).collect();
-    assert!(matches!(lines[..], [line] if line.contains("semel resolve") && !line.contains("abc")), "{log}");
+    assert!(
+        matches!(lines[..], [line] if line.contains("semel list --needs-person") && !line.contains("abc")),
+        "{log}"
+    );
 
     let endpoint = banner.split_whitespace().skip_while(|word| *word != "clients").nth(1).unwrap();
     let semel = |arguments: &[&str]| {

@@ -5,7 +5,7 @@ import re
 
 import pytest
 from deployment import eventually
-from kit import ROOT, Node, start_mock, token, write_tokens
+from kit import ROOT, Node, leader_of, start_cluster, start_mock, token, until, write_tokens
 
 
 def maintain(box, node, *flags, notify="cat >> inbox", **options):
@@ -85,9 +85,41 @@ def test_a_message_names_the_requests_that_were_held_last(box):
 
     text = eventually(message)
     names, reasons = zip(*re.findall(r"(?m)^  (\w+: .*?): (.*)", text), strict=False)
-    assert len(names) == 10 and names[0] == "acme: pay order=mailed" and reasons[0].endswith("`mail`: no such address")
-    assert {"globex: pay no-label", *(f"acme: pay order={number}" for number in range(5, 12))} < set(names)
+    assert (
+        len(names) == 10 and names[0] == "acme: order=mailed (pay)" and reasons[0].endswith("`mail`: no such address")
+    )
+    assert {"globex: no-label (pay)", *(f"acme: order={number} (pay)" for number in range(5, 12))} < set(names)
     assert not [part for part in ("cart-", "goes-on", "sml_", "\n~", token("acme")) if part in text]
+    for name, key in [("acme: order=7 (pay)", "cart-7"), ("globex: no-label (pay)", "no-label")]:
+        tenant, term, _ = name.replace(":", "").split()
+        found = box.json("find", term, f"--endpoint={node.url}", f"--token={token(tenant)}")
+        assert [one["record"]["key"] for one in found["records"]] == [key]
+
+
+def test_a_follower_reports_only_that_a_problem_of_its_own_message_has_ended(box):
+    nodes = start_cluster(box)
+    leader = leader_of(nodes)
+    follower = next(node for node in nodes if node is not leader)
+
+    def message(node):
+        inbox = box.file("inbox", "")
+        maintain(box, node, f"--config={node.name}.toml", "--skip=backup", *node.admin_flags())
+        return inbox.read_text()
+
+    def hold(key):
+        leader.call("suspend", key, fence=leader.claim(key)["fence"])
+        until(lambda: all(node.metric("semel_oldest_held_request_age_seconds") > 0 for node in nodes), "an age")
+
+    # The follower has the state of a node that has led, and has reported a held request.
+    hold("a")
+    assert "1 request needs" in eventually(lambda: message(leader))
+    hold("b")
+    until(lambda: all(node.metric("semel_held_requests") == 2 for node in nodes), "the count")
+    assert message(follower) == ""
+    for key in "ab":
+        verdict = {"verdict": "completed", "outcome": {"status": 200}, "evidence": "it is paid"}
+        leader.call("resolve", key, version=leader.call("get", key)["version"], **verdict)
+    assert "a person" not in eventually(lambda: message(follower))
 
 
 def test_a_single_node_names_them_with_its_support_token(box):
@@ -97,7 +129,7 @@ def test_a_single_node_names_them_with_its_support_token(box):
     box.run("suspend", "op", "k", f"--fence={fence}", flag)
     tokens = (box.dir / "support").read_text().strip() + ", older"
     eventually(lambda: "1 request needs" in maintain(box, node, SEMEL_SUPPORT_TOKEN=tokens).stdout)
-    assert "acme: op order=7" in (box.dir / "inbox").read_text()
+    assert "acme: order=7 (op)" in (box.dir / "inbox").read_text()
 
 
 @pytest.mark.parametrize("background", ["({}) &", "setsid sh -c '({}) &'"])

@@ -315,7 +315,7 @@ fn usual_shape(shape: &str, typed: Typed<'_>) -> Html {
 fn result_field(shape: Option<&str>, typed: Typed<'_>) -> Html {
     html! {
         div.of {
-            label { "What did it return? Write it as JSON. It is final once the next step begins." textarea name="result" rows="2" data-checked { (typed.lines("result")) } }
+            label { "What did it return? Write it as JSON. It is final once a later step or a caller has used it." textarea name="result" rows="2" data-checked { (typed.lines("result")) } }
             div.hint.prose {
                 @if let Some(shape) = shape {
                     (usual_shape(shape, typed))

@@ -83,7 +83,7 @@ impl<C: Calls, O: Observed> Console<C, O> {
 
 /// A member's state, as far as this node knows it.
 fn state(status: &Json, member: &Json) -> String {
-    standing::state(member, Some(status).filter(|_| member.member("id") == status.member("node_id")))
+    standing::state(member, (member.member("id") == status.member("node_id")).then_some(status))
 }
 
 /// What is wrong with the cluster, if anything. Why calls fail is no secret, because `/readyz` says it too. The states of

@@ -126,12 +126,9 @@ impl Maintain {
             }
         };
         let role = target.role();
-        // A follower still reports the end of a problem that it has reported.
         if role.as_deref().is_some_and(|role| role != "leader") {
             state.daily = None;
-            if !state.sent.as_ref().is_some_and(Sent::has_problems) {
-                return Ok(());
-            }
+            return self.report_ends(&target, notifier.as_ref(), &mut state);
         }
         let check =
             |state: &mut State| self.report(&self.check(&target, state), Some(&target), notifier.as_ref(), state);
@@ -152,6 +149,18 @@ impl Maintain {
             self.save(&state);
         }
         check(&mut state)
+    }
+
+    /// A follower reports only that a problem which it has reported has ended. The leader sends all other news.
+    fn report_ends(&self, target: &Target, notifier: Option<&Notifier>, state: &mut State) -> Result<(), Failure> {
+        let Some(before) = state.sent.clone().filter(Sent::has_problems) else { return Ok(()) };
+        let notice = self.check(target, state);
+        if notice.lacks_problem_of(&before) {
+            self.report(&notice, Some(target), notifier, state)?;
+            state.sent.iter_mut().for_each(|sent| sent.keep_problems_of(&before));
+            self.save(state);
+        }
+        Ok(())
     }
 
     fn lock(&self) -> anyhow::Result<File> {

@@ -21,14 +21,17 @@ pub(crate) fn full_name(node: &Node, name: &RecordName) -> String {
     word(node, name, "full_name").unwrap_or_else(|| format!("{} {}", name.operation, name.key))
 }
 
-/// Prints the answer to a decision. For people, an open record's state has the name that `semel get` gives it.
+/// Prints the answer to a decision. For people, the record's state has the name that `semel get` gives it.
 pub(crate) fn print(connection: &Connection, node: &Node, name: &RecordName, mut answer: Answer) {
-    let is_open = matches!(member(&answer.json, "state").as_str(), "indeterminate" | "in_progress");
-    if is_open
-        && !connection.json
+    let known = || match member(&answer.json, "state").as_str() {
+        "indeterminate" | "in_progress" => word(node, name, "state_name"),
+        "absent" => Some("free".to_owned()),
+        _ => None,
+    };
+    if !connection.json
+        && let Some(known) = known()
         && let Json::Object(members) = &mut answer.json
         && let Some((_, state)) = members.iter_mut().find(|(field, _)| field == "state")
-        && let Some(known) = word(node, name, "state_name")
     {
         *state = Json::String(known);
     }

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::cli::shared::{
     answer::{note, records_of},
-    args::{Connection, Members, RecordName, decimal},
+    args::{Connection, Members, RecordName, decimal, own_words},
     call::Node,
     failure::Failure,
     show,
@@ -48,7 +48,7 @@ pub(crate) struct Steer {
     #[command(flatten)]
     record: Subject,
     /// Why. Stored in the record's history and the audit log.
-    #[arg(long, value_name = "TEXT")]
+    #[arg(long, value_name = "TEXT", value_parser = own_words)]
     reason: String,
     /// The version that `semel get` showed. Fail if the request has changed since in a way that matters.
     #[arg(long, value_name = "N", value_parser = decimal)]

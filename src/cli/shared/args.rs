@@ -317,7 +317,12 @@ pub(crate) fn evidence_text(text: &str) -> Result<String, &'static str> {
                     the evidence window only in `semel run` and `semel claim`",
         );
     }
-    Ok(text.to_owned())
+    own_words(text)
+}
+
+/// A person's evidence or reason, for which a suggested command has the placeholder `TEXT`.
+pub(crate) fn own_words(text: &str) -> Result<String, &'static str> {
+    if text == "TEXT" { Err("replace TEXT with your own words, in quotes") } else { Ok(text.to_owned()) }
 }
 
 /// `NAME=VALUE`.

@@ -158,10 +158,7 @@ fn advice(code: &str) -> Option<&'static str> {
              but can create a token that has: `semel token create --tenant NAME --permission reconcile`. Outcomes \
              also need `read_outcomes`, and `forget` and policies need `administer`."
         }
-        "not_found" => {
-            "Check the tenant, principal, operation and key: all four name the record. `semel list` \
-                 shows existing records."
-        }
+        "not_found" => "To search among all operations and users, run `semel find KEY`.",
         "stale_fence" => "You no longer own this record. Don't repeat the effect; check its state with `semel get`.",
         "lease_lapsed" => {
             "If the effect happened, `semel complete` still works with this fence; if not, `semel release`."

@@ -191,6 +191,8 @@ def check_longest_names(tenant, shots):
     record = {"key": key, "operation": operation, "principal": principal}
     for page, query in [("records", {}), ("events", {}), ("record", record)]:
         tenant.open(page, **query)
+        if page == "record":
+            tenant.browser.click("#details summary")
         assert key in tenant.browser.text(), page
         for width in (360, 768, 1024, 1280):
             tenant.resize(width)

@@ -123,4 +123,5 @@ def test_people_appear_under_the_note_of_their_token(box, visit):
     for command in (["history", "pay", "settled"], ["get", "pay", "settled", "--details"], ["get", "pay", "reserved"]):
         shown = box.run(*command, *flags)
         assert name in shown.stdout + shown.stderr and "Mallory" not in shown.stdout, shown
-    assert box.json("history", "pay", "settled", *flags)["events"][-1]["actor"] == f"token:{alice}"
+    events = box.json("history", "pay", "settled", *flags)["events"]
+    assert [event["actor"] for event in events if event["kind"] == "resolved"] == [f"token:{alice}"]

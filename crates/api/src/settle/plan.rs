@@ -17,7 +17,7 @@ use super::{
     source::{Claim, Field},
     table::Row,
 };
-use crate::service::held::triage::Action;
+use crate::service::{held::triage::Action, reconcile::outcome::Reader};
 
 /// Pages of completed records that are searched for a row of the file, for one operation and in all.
 const PROOF_PAGES_MAX: [usize; 2] = [50, 200];
@@ -64,6 +64,8 @@ pub struct Subject {
     pub version: Position,
     /// Whether it is an item of `steps.each`, of which a call may have thousands.
     pub is_item: bool,
+    /// Whether an SDK reads its result as a value, so that the status means nothing.
+    pub returns_value: bool,
 }
 
 /// The result of a dry run.
@@ -115,7 +117,7 @@ impl Plan {
     pub fn general_notes(&self) -> Vec<String> {
         let start = self.start_by.map(|at| {
             format!(
-                "The export{} must start no later than {}, when a missing request may first have been sent.",
+                "This plan is right only if the export{} starts no later than {}, when a missing request may first have been sent.",
                 self.wording.pick(" and --since", ""),
                 at.text()
             )
@@ -362,7 +364,12 @@ impl Draft {
         let decided = decisions.iter().filter(|(_, decision)| matches!(decision, Decision::Verdict(_)));
         let with_step_verdict: HashSet<_> = decided.filter_map(|(step, _)| step.request.as_ref()).collect();
         for (record, decision) in decisions {
-            let subject = Subject { title: record.title(), version: record.version, is_item: record.is_item() };
+            let subject = Subject {
+                title: record.title(),
+                version: record.version,
+                is_item: record.is_item(),
+                returns_value: record.reader() == Reader::Sdk,
+            };
             plan.subjects.insert(record.id.clone(), subject);
             let counts = plan.groups.entry(record.file_group()).or_default();
             let why = match decision {

@@ -39,7 +39,13 @@ pub(super) fn paragraph(target: &Target) -> String {
     }
     found.sort_by_key(|request| Reverse(member(request, "record.since")));
     let lines: String = found.iter().take(NAMED_MAX).map(|request| format!("\n  {}", line(request))).collect();
-    if lines.is_empty() { lines } else { format!("\n\nUp to {NAMED_MAX} of the requests, for `semel find`:{lines}") }
+    if lines.is_empty() {
+        lines
+    } else {
+        format!(
+            "\n\nUp to {NAMED_MAX} of the requests. Search for the key or a label, with `semel find` or in the console:{lines}"
+        )
+    }
 }
 
 fn tokens(target: &Target) -> Vec<String> {
@@ -73,13 +79,16 @@ fn newest(connection: &Connection) -> Result<Vec<Json>, Failure> {
     Ok(table.views)
 }
 
-/// The request's title, which has its key only if it has no label, and why it needs a person.
+/// The request's labels, or its key if it has none, then its operation, and why it needs a person. What can be searched for
+/// comes first, apart from the rest.
 fn line(view: &Json) -> String {
     let tenant = Some(member(view, "record.record.tenant")).filter(|tenant| tenant != "default");
     let tenant = tenant.map(|tenant| format!("{tenant}: ")).unwrap_or_default();
     let outer = view.member("outer_title").and_then(Json::as_str).map(|outer| format!(" in {outer}"));
     let why = member(view, "summary");
-    let text = printable(&format!("{tenant}{}{}: {why}", member(view, "title"), outer.unwrap_or_default()));
+    let (title, operation) = (member(view, "title"), member(view, "record.record.operation"));
+    let name = title.strip_prefix(&operation).unwrap_or(&title).trim_start();
+    let text = printable(&format!("{tenant}{name} ({operation}{}): {why}", outer.unwrap_or_default()));
     let cut = text.char_indices().nth(LINE_CHARS_MAX).map(|(end, _)| format!("{}…", &text[..end]));
     cut.unwrap_or(text)
 }

@@ -50,6 +50,10 @@ impl Notice {
         last.is_none_or(|last| last.problems != self.problems)
     }
 
+    pub(super) fn lacks_problem_of(&self, last: &Sent) -> bool {
+        last.problems.iter().any(|problem| !self.problems.contains(problem))
+    }
+
     pub(super) fn sent(&self, now: Time, recipient: Option<&str>) -> Sent {
         let recipient = hex(&Sha256::digest(recipient.unwrap_or_default()));
         Sent { at_ms: now.0, problems: self.problems.clone(), held: self.held, recipient }
@@ -59,6 +63,10 @@ impl Notice {
 impl Sent {
     pub(super) fn has_problems(&self) -> bool {
         !self.problems.is_empty()
+    }
+
+    pub(super) fn keep_problems_of(&mut self, earlier: &Self) {
+        self.problems.retain(|problem| earlier.problems.contains(problem));
     }
 
     /// Fewer held requests are no news, but the next one more is. Returns whether their number has changed.

@@ -219,7 +219,11 @@ fn as_text(plan: &Plan, path: &str, plan_path: Option<String>) -> String {
     let (items, replayed): (Vec<_>, Vec<_>) = completed.into_iter().partition(|entry| plan.subject(&entry.id).is_item);
     let mut lines = Vec::from_iter(replayed.iter().filter_map(|entry| {
         let (status, body) = entry.replay()?;
-        Some(format!("{} will replay status {status} with {body}", plan.subject(&entry.id).title))
+        let subject = plan.subject(&entry.id);
+        Some(match subject.returns_value {
+            true => format!("{} will return {body}", subject.title),
+            false => format!("{} will replay status {status} with {body}", subject.title),
+        })
     }));
     for (what, entries) in [("These items are completed", items), ("These will run again", freed)] {
         let records = entries.iter().map(|entry| &entry.id);

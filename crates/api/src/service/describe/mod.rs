@@ -24,6 +24,7 @@ use tokio::task::yield_now;
 
 use self::{
     entry::{Entry, Kind},
+    timeline::FreedStep,
     view::{Outer, View},
 };
 use super::{
@@ -33,7 +34,7 @@ use super::{
     read::{self, items, search},
     replica::{Passed, Replica, Target, log::Log},
     request::{GetRequest, RecordName},
-    view::steps::{add_steps, judged_head, related, released_steps},
+    view::steps::{add_steps, freed_steps, judged_head, related, released_steps},
 };
 use crate::auth::{Caller, Method, People, people};
 
@@ -128,10 +129,33 @@ impl<L: Log> Reader<'_, L> {
         for advice in &mut view.advice {
             advice.text = self.people_in(&advice.text).named_in(&advice.text);
         }
+        view.freed_steps = self.freed_steps(&view.entries)?;
         let events = view.entries.iter().chain(&view.settled_items).flat_map(|entry| &entry.history);
+        let events = events.chain(view.freed_steps.iter().flat_map(|step| &step.history));
         let actors: BTreeSet<_> = events.filter_map(|event| event.actor.as_ref()).collect();
         view.actor_names = actors.into_iter().map(|one| (one.clone(), self.people_in(one).name(one))).collect();
         Ok(view)
+    }
+
+    /// The steps of open calls that have no entry, because a verdict has freed them.
+    fn freed_steps(&self, entries: &[Entry]) -> Result<Vec<FreedStep>, Refusal> {
+        if self.detail == Detail::Brief || self.caller.permit(Method::History).is_err() {
+            return Ok(Vec::new());
+        }
+        let calls = entries.iter().filter(|call| call.record.recovery.is_durable && call.ending.is_none());
+        let steps = calls.flat_map(|call| {
+            freed_steps(self.replica, self.caller, &self.target(&call.record.id)).into_iter().map(move |id| (call, id))
+        });
+        let freed = |(call, id): (&Entry, RecordId)| {
+            let step = id.operation.as_str();
+            let name = if call.depth == 0 { step.to_owned() } else { format!("step {step} of {}", call.title) };
+            Ok(FreedStep { name, history: self.history(&self.target(&id))? })
+        };
+        steps
+            .filter(|(_, id)| entries.iter().all(|entry| entry.record.id != *id))
+            .take(DETAILED_MAX)
+            .map(freed)
+            .collect()
     }
 
     /// The people whose tokens a text mentions, as far as the caller may know their notes.

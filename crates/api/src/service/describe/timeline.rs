@@ -22,13 +22,22 @@ pub struct Event {
     pub detail: Option<String>,
 }
 
+/// A step that has a history but no record.
+#[derive(Clone, Debug, PartialEq)]
+pub struct FreedStep {
+    /// What the timeline calls it.
+    pub name: String,
+    /// Its attempts and verdicts.
+    pub history: Vec<HistoryEvent>,
+}
+
 /// The timeline of a key that was freed, which has a history but no record.
 pub fn of_free_key(history: &[HistoryEvent]) -> Vec<Event> {
     history.iter().filter(|event| event.kind != "begun").map(|event| worded(event, None)).collect()
 }
 
 /// The events of these entries of the view of `subject`.
-pub(super) fn of<'a>(entries: impl Iterator<Item = &'a Entry>, subject: &Entry) -> Vec<Event> {
+pub(super) fn of<'a>(entries: impl Iterator<Item = &'a Entry>, freed: &[FreedStep], subject: &Entry) -> Vec<Event> {
     let mut events = Vec::new();
     for entry in entries {
         let name = match entry.kind {
@@ -41,6 +50,11 @@ pub(super) fn of<'a>(entries: impl Iterator<Item = &'a Entry>, subject: &Entry) 
         for event in entry.history.iter().filter(|event| event.kind != "begun") {
             let shown = Event { name: name.clone(), ..worded(event, Some(entry)) };
             events.push(((event.at, event.index, rank_in_write(entry, event)), shown));
+        }
+    }
+    for FreedStep { name, history } in freed {
+        for event in history.iter().filter(|event| event.kind != "begun") {
+            events.push(((event.at, event.index, 2), Event { name: Some(name.clone()), ..worded(event, None) }));
         }
     }
     events.sort_by_key(|(place, _)| *place);

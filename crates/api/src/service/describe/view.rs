@@ -12,7 +12,7 @@ use super::{
     advice::{self, Advice},
     entry::{Entry, Group, Kind, Status},
     names,
-    timeline::{self, Event},
+    timeline::{self, Event, FreedStep},
 };
 use crate::{
     auth::{Caller, Method},
@@ -47,6 +47,8 @@ pub struct View {
     pub settled_items: Vec<Entry>,
     /// Whether there may be more of those.
     pub may_lack_items: bool,
+    /// The steps that a verdict has freed. Only the timeline shows them.
+    pub freed_steps: Vec<FreedStep>,
     /// The request that it is a part of.
     pub outer: Option<Outer>,
     /// What a person can do, the most urgent first.
@@ -103,7 +105,16 @@ impl View {
         }
         let advice = advice::of(&entries, caller);
         let may_read = caller.permit(Method::GetOutcome).is_ok();
-        Self { entries, settled_items, may_lack_items: false, outer, advice, may_read, actor_names: BTreeMap::new() }
+        Self {
+            entries,
+            settled_items,
+            may_lack_items: false,
+            outer,
+            advice,
+            may_read,
+            actor_names: BTreeMap::new(),
+            freed_steps: Vec::new(),
+        }
     }
 
     /// The entry of the record that was asked for.
@@ -189,7 +200,7 @@ impl View {
 
     /// What has happened, oldest first.
     pub fn timeline(&self) -> Vec<Event> {
-        timeline::of(self.entries.iter().chain(&self.settled_items), self.subject())
+        timeline::of(self.entries.iter().chain(&self.settled_items), &self.freed_steps, self.subject())
     }
 
     /// The steps on one line. The names of completed ones never push another one out of a table's cell.

@@ -38,7 +38,9 @@ impl<'a, L: Log> News<'a, L> {
         }
         let latest = |kind| self.after.iter().rfind(|event| event.kind == kind);
         let Some(event) = latest("resolved") else { return latest("completed").map(|_| "it has finished") };
+        let has_run_again = latest("claimed").is_some_and(|claim| claim.index > event.index);
         Some(match event.verdict {
+            Some(VerdictWord::NoEffect) if has_run_again => "somebody has settled it, and it has run again since",
             Some(VerdictWord::Unknown) => "somebody has checked it without an answer",
             Some(VerdictWord::Corrected) => "somebody has corrected its value",
             Some(VerdictWord::Completed | VerdictWord::NoEffect) => "somebody has settled it",

@@ -99,6 +99,9 @@ fn is_replayable(name: &str, value: &str) -> bool {
 }
 
 fn check_body(outcome: &Outcome) -> Result<(), Refusal> {
+    if outcome.content_type.as_ref().is_some_and(|kind| !kind.is_empty() && !kind.contains('/')) {
+        return Err(Refusal::invalid("retries get this content type, so it must be one such as application/json"));
+    }
     let body = &outcome.body.0;
     if body.is_empty() {
         return Ok(());

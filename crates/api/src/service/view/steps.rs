@@ -216,6 +216,17 @@ pub(crate) fn released_steps(
     Ok(found.into_iter().map(|record| Step { record, is_optional: false, is_unreached: false, call: None }).collect())
 }
 
+/// The steps of a call that are free, for example after the verdict `no_effect`. Each still has its history.
+pub(crate) fn freed_steps(replica: &Replica<impl Log>, caller: &Caller, call: &Target) -> Vec<RecordId> {
+    let head = replica.records.read().load(&call.record);
+    let id_of = |step: Name| {
+        let step = step.within(&call.record.tenant);
+        let trace = replica.records.read().load(&step)?;
+        call.names.opened_id(&step, &trace.id).ok().filter(|id| may_see(caller, call, id) && !is_link(&id.operation))
+    };
+    head.iter().flat_map(|head| path::released(&head.terms)).filter_map(id_of).collect()
+}
+
 /// Whether a record is a transaction step, whose outcome should come with `receipt_fence`.
 pub(crate) fn wants_receipt_fence(terms: &Terms) -> bool {
     terms.is_step() && terms.recovery.is_some_and(|recovery| recovery.on_failure == OnFailure::Receipt)

@@ -93,8 +93,8 @@ fn open_call(
     };
     if !call.terms.all_steps().chain(path::released(&call.terms)).all(is_independent) {
         return Err(
-            "another step has begun since the verdict and may have used its value, so that is final; finish the call \
-             by hand and resolve it",
+            "another step has begun since the verdict and may have used its value, so that is final; deploy code \
+             that can use the value, or stop the call, finish it by hand, and give it a result with `semel resolve`",
         );
     }
     Ok((record, call))
