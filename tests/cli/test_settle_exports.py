@@ -89,7 +89,7 @@ def test_only_a_payment_that_stands_is_completed_and_the_rest_is_freed(queue, la
         plan = queue.rest("\n".join([headings, *rows, *footer, ""]), "key=ref", *flags.split(), rows=len(rows))
         why = "not as a success" if layout == "one row for each payment" else "reversed"
         assert (totals(plan), left(plan, why)) == ((1, 1, 1), ["undone"]), (rows, footer)
-        assert why != "reversed" or re.match(r"undone stays held: line \d+ has ", plan["notes"][0])
+        assert why != "reversed" or re.match(r"pay undone stays held: line \d+ has ", plan["notes"][0])
         assert sum(kinds(plan).values()) == len(rows) + len([line for line in footer if line])
     queue.apply()
     assert (queue.held(), queue.replay("paid")[0]) == (["undone"], 201)

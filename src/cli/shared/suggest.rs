@@ -30,7 +30,7 @@ pub(crate) fn about(command: &str, record: &RecordName, flags: &str, connection:
     for (flag, variable, value) in [
         ("tenant", Some("SEMEL_TENANT"), tenant.as_ref()),
         ("principal", None, principal.as_ref()),
-        ("endpoint", Some("SEMEL_ENDPOINT"), Some(&connection.endpoint).filter(|_| !is_default)),
+        ("endpoint", Some("SEMEL_ENDPOINT"), (!is_default).then_some(&connection.endpoint)),
         ("token", Some("SEMEL_TOKEN"), token_file),
         ("ca", Some("SEMEL_CA"), connection.ca.as_ref()),
         ("cert", Some("SEMEL_CERT"), connection.cert.as_ref()),

@@ -152,4 +152,5 @@ def word_shape(word: str) -> str:
 def shape(line: str) -> str:
     """A pattern for a line. In a crash test's report, the numbers depend on the seed and on timing."""
     pattern = r"\s*" + r"\s+".join(map(word_shape, line.split()))
-    return re.sub(r"\d+", r"\\d+", pattern) if re.search(r"\b(once|held)\b", line) else pattern
+    is_report = re.search(r"\b(once|held)\b", line) and not any(re.search(kind, line) for kind in VARYING)
+    return re.sub(r"\d+", r"\\d+", pattern) if is_report else pattern

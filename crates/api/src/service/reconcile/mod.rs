@@ -23,6 +23,7 @@ use semel_storage::encryption::Field;
 use self::outcome::{NOT_STORED, Reader};
 use super::{
     answer::{OwnerAnswer, Record},
+    cancel::key_status::NO_REQUEST,
     claim::late_reports::wait_for_late_report,
     command::owner_command::{changed, outcome_details},
     identity::{links::authorize_record, resolution::reserved_for},
@@ -214,6 +215,14 @@ fn check_outcome(
     by: &ResolverOptions,
 ) -> Result<(), Refusal> {
     let Some(head) = judged_head(replica, target) else { return Ok(()) };
+    // A cancellation has made this record in the place of a lost request. No retry matches it, so nothing reads its outcome.
+    if let Some(grant) = head.grant().filter(|_| head.terms.is_barred) {
+        let stored: Vec<(u32, [u8; 32])> =
+            target.names.opened(Field::Fingerprints, &target.record, &grant.fingerprints.sealed)?;
+        if stored == [(1, NO_REQUEST)] {
+            return Ok(());
+        }
+    }
     let (terms, is_resolver) = (&head.terms, !by.services.is_empty());
     let is_read_by_sdk = terms.is_step() || terms.item().is_some() || terms.is_call();
     let labels = target.names.opened_labels(&target.record, head.grant().and_then(|grant| grant.labels.as_ref()))?;
