@@ -131,4 +131,4 @@ def test_a_step_that_a_verdict_has_freed_stays_in_the_timeline(api: Api, box: Sa
     assert "free" in freed and "absent" not in freed
     [view] = api("describe", records=[call.record], detailed=True)["views"]
     [verdict] = [event for event in view["events"] if event.get("detail") == "no such parcel"]
-    assert (verdict["name"], verdict["actor"], verdict["actor_name"]) == ("ship", "open", "an anonymous user")
+    assert (verdict["name"], verdict["actor"], verdict["actor_name"]) == ("ship", "cli", "cli")

@@ -217,7 +217,7 @@ class Person:
         if items:
             link = re.findall(r'href="(/console/record\?[^"]*operation=each[^"]*)', section)[0]
             item = request(self.url + unescape(link), headers=self.cookie).text
-            assert ("Did the item" in item and 'name="result"' in item) == ("reconcile" in self.permissions)
+            assert ("Did item " in text_of(item) and 'name="result"' in item) == ("reconcile" in self.permissions)
         page = self.page("records", operation="order")
         for row in page.split("<tr>"):
             if key := re.search("<code>(5d0c[^<]+)", row):
