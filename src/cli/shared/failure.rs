@@ -212,7 +212,7 @@ mod tests {
         let said =
             |detail: &str| refusal_text(&Json::object([("code", "not_found".into()), ("detail", detail.into())]));
         assert!(said(NO_SUCH_TOKEN).contains("semel token list") && !said(NO_SUCH_TOKEN).contains("record"));
-        assert!(said("nothing is recorded under this identity").contains("name the record"));
+        assert!(said("nothing is recorded under this identity").contains("semel find"));
     }
 
     #[test]

@@ -94,7 +94,9 @@ def value_of(name: str, outcome: Outcome, function: object, is_step: bool = Fals
     except Exception as error:
         why = error if isinstance(error, Misfit) else type(error).__name__
         fix = f"give {_listed(gained)} a default" if gained else f"declare {_listed(lost)} again" if lost else ""
-        return Unusable(name, f"does not fit its function's return annotation ({why}); {fix or 'declare a type that fits it'}")
+        return Unusable(
+            name, f"does not fit its function's return annotation ({why}); {fix or 'declare a type that fits it'}"
+        )
     raise UnusableResult(
         f"the result of {name!r} has lost {_listed(lost)} and gained {_listed(gained)}, which looks like a rename; "
         "deploy code that declares the stored name, as a field or an alias"
