@@ -347,8 +347,9 @@ impl Model {
         if steering != Steering::Stop {
             self.end_pauses(&command.record);
             for step in self.records[&command.record].grant.steps.clone().unwrap_or_default().all() {
-                let Some(Record { grant, .. }) = self.records.get_mut(step) else { continue };
+                let Some(Record { grant, state, .. }) = self.records.get_mut(step) else { continue };
                 if std::mem::take(&mut grant.asks_for_person)
+                    && !matches!(state, State::Done(_))
                     && let Some(super::items::Each::Step { is_accepted, .. }) = &mut grant.each
                 {
                     *is_accepted = self.level >= 10;
