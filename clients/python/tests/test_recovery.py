@@ -305,7 +305,7 @@ class Claims(RecoveryTest):
         self.assertRaises(semel.InProgress, self.claim)
 
     def test_the_error_says_whether_a_retry_runs(self):
-        for method, advice in [("retry", "retry with the same key"), ("hold", "blocked")]:
+        for method, advice in [("retry", "retry with the same key"), ("hold", "the key is held")]:
             with self.assertRaisesRegex(semel.Indeterminate, advice):
                 with self.client.once(self.operation, method, request=1, on_failure=method):
                     pass

@@ -190,7 +190,7 @@ impl Proxy {
         };
         let format = self.log.format();
         logging::init(
-            &if format == Format::Json { serve_log() } else { dev_log() + ",semel_client::resolver=info" },
+            &if format == Format::Json { serve_log() } else { dev_log() + ",semel_client::reconcile=info" },
             format,
         );
         node::keep_memory_off_the_disk();
