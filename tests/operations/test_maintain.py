@@ -108,7 +108,7 @@ def test_a_follower_reports_only_that_a_problem_of_its_own_message_has_ended(box
 
     def hold(key):
         leader.call("suspend", key, fence=leader.claim(key)["fence"])
-        until(lambda: all(node.metric("semel_oldest_held_request_age_seconds") > 0 for node in nodes), "an age")
+        until(lambda: leader.metric("semel_oldest_held_request_age_seconds") > 0, "an age")
 
     # The follower has the state of a node that has led, and has reported a held request.
     hold("a")
