@@ -70,8 +70,8 @@ pub(crate) fn mentions(text: &str) -> impl Iterator<Item = (usize, TokenId)> {
     })
 }
 
-/// A token's note on one line, if the reader may know it. Everybody knows their own. Whoever may read a tenant's histories
-/// knows that tenant's, and whoever may list all tokens knows all.
+/// A token's note on one line, if the caller may see it. A caller sees its own. One that may read a tenant's histories
+/// sees the notes of that tenant's tokens, and one that may list all tokens sees every note.
 pub(crate) fn note(reader: &Caller, token: &Token, cipher: &Cipher) -> Option<String> {
     let may_know = match reader.scope() {
         _ if reader.token_id() == Some(token.id) => true,
