@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from durable import Api, Call
-from kit import SEMEL, Sandbox, start_dev
+from kit import SEMEL, Sandbox, start_dev, with_own_words
 
 NAMES = ["it's $HOME", "-x y", "plain", 'a`b" \\', "<b>;*=--"]
 RESULT = '{"id": "p_1"}'
@@ -155,7 +155,7 @@ def suggestions(box: Sandbox, record: Name) -> Iterator[tuple[str, str, str]]:
     heading = ""
     for line in box.run("get", "--details", *user, "--", record["operation"], record["key"]).stderr.splitlines():
         if found := re.fullmatch(r"  ([^:]+): +semel (.*)", line):
-            command = found[2].replace("=STATUS", "=201").replace("=TYPE", "=application/json")
+            command = with_own_words(found[2]).replace("=STATUS", "=201").replace("=TYPE", "=application/json")
             yield found[1], heading, f"{SEMEL} {command}"
         else:
             heading = line

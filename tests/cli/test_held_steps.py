@@ -4,7 +4,7 @@ import base64
 import re
 
 import pytest
-from kit import SEMEL, start_dev
+from kit import SEMEL, start_dev, with_own_words
 from test_settle import Queue
 
 
@@ -25,7 +25,7 @@ def test_a_request_and_its_steps_share_a_row(queue):
 @pytest.mark.parametrize("is_label", [True, False])
 def test_find_prints_the_command_that_settles_a_request(queue, name, is_label):
     [step] = queue.hold_mail("cart", labels={"order": name}) if is_label else queue.hold_mail(name)
-    advice = queue.box.run("find", "--", name).stderr
+    advice = with_own_words(queue.box.run("find", "--", name).stderr)
     assert "sml_" not in advice and "--no-effect" not in advice
     queue.box.file("RESULT_FILE", "7")
     queue.box.run("-c", f"{SEMEL} {re.search('It happened: +semel (.*)', advice)[1]}", binary="/bin/sh")

@@ -6,7 +6,7 @@ from contextlib import suppress
 from urllib.parse import urlencode
 
 import pytest
-from kit import until
+from kit import until, with_own_words
 from test_settle import totals
 from test_settle_queue import Shop, semel
 
@@ -40,7 +40,7 @@ class Mailing(Shop):
         return shown.stdout.splitlines()[1:]
 
     def advice(self, *flags):
-        text = self.box.run("get", *NAME, *flags).stderr
+        text = with_own_words(self.box.run("get", *NAME, *flags).stderr)
         return [shlex.split(line) for line in re.findall(r"(?m)^  [A-Z][^:]+: +semel (.*)", text)]
 
     def page(self):

@@ -834,7 +834,7 @@ def test_a_dry_run_lists_the_lost_keys_and_warns_of_a_late_export(box):
     command = ["resolve", "--file=f.csv", "--match=key", "--ran=all", "--operation=pay", "--evidence=e"]
     for since, is_covered in [([f"--since={gap_start}"], True), ([], False), ([f"--since={late}"], False)]:
         shown = box.run(*command, *since).stdout
-        assert f"starts no later than {gap_start}" in shown
+        assert f"must start no later than {gap_start}" in shown
         assert ("Do not end the quarantine" not in shown) == is_covered
     assert "Check the spelling" in shown
     assert re.findall(r"  key (\d+) of pay", shown) == [str(n) for n in range(99, 201)]

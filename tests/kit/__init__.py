@@ -10,6 +10,7 @@
 pytest.ini makes the kit importable and provides the `box` fixture. Other programs put tests/ on their path.
 """
 
+from .advice import with_own_words
 from .nodes import PROXY_FLAGS, Node, form, leader_of, start_cluster, start_dev, start_proxy, token, write_tokens
 from .relay import Relay
 from .sandbox import ROOT, SEMEL, Process, Sandbox, need, need_tools
@@ -20,5 +21,6 @@ from .web import Ledger, request, start_mock
 __all__ = [
     "PROXY_FLAGS", "ROOT", "S3_SECRET", "SEMEL", "WAIT_S", "Ledger", "Node", "Process", "Relay", "Sandbox", "form",
     "leader_of", "need", "need_tools", "request", "s3_variables", "start_cluster", "start_dev", "start_mock",
-    "start_postgres", "start_proxy", "start_redis", "start_s3", "token", "until", "write_tokens",
+    "start_postgres", "start_proxy", "start_redis", "start_s3", "token", "until", "with_own_words",
+    "write_tokens",
 ]  # fmt: skip

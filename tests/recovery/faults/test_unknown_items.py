@@ -12,7 +12,7 @@ from urllib.parse import urlencode
 
 import pytest
 from calls import connect, needing_a_person, semel, start
-from kit import WAIT_S, Sandbox, request, token, until
+from kit import WAIT_S, Sandbox, request, token, until, with_own_words
 from test_restore import clock, moment
 
 LIMIT = 4
@@ -95,7 +95,7 @@ class Mailing:
     def commands(self, *arguments: str) -> dict[str, list[str]]:
         """Checks what a command says about the decision, and returns the commands that it advises."""
         shown = self.box.run(*arguments)
-        text = shown.stdout + shown.stderr
+        text = with_own_words(shown.stdout + shown.stderr)
         assert "A restore may have lost which of its items ran" in text and "a second time" in text, text
         assert "waits for its outcome" not in text, text
         advised = [shlex.split(line) for line in re.findall(r"(?m)^  [A-Z][^:]+: +semel (continue .*)", text)]
@@ -204,7 +204,7 @@ def test_the_console_offers_both_choices(box: Sandbox, two_person: bool) -> None
         until(lambda: len(needing_a_person(mailing.node)) == 30, "the held items")
         assert len(mailing.sent) == 10 + len(lost)
         [command] = re.findall(r"<code>semel (continue [^<]+)", page)
-        box.run(*shlex.split(html.unescape(command)))
+        box.run(*shlex.split(with_own_words(html.unescape(command))))
     else:
         assert decide("run_items", may_repeat="1") == 303
     assert mailing.result() == 40
