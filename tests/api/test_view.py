@@ -19,7 +19,7 @@ from urllib.parse import urlencode
 import pytest
 from durable import Api, Call, interrupted, outcome
 from generated_orders import ITEMS, Order, Shop, Step
-from kit import SEMEL, Node, Sandbox, form, request, start_dev, token, until
+from kit import SEMEL, Node, Sandbox, form, request, start_dev, token, until, with_own_words
 
 SEED = int(os.environ.get("SEMEL_TEST_SEED", 1))
 #: The permissions of each token. `narrow` covers only the order and its first step.
@@ -126,7 +126,8 @@ class Person:
         return done.stdout, done.stderr
 
     def run(self, command: str) -> str:
-        return self.box.run("-c", f"{SEMEL}{command.removeprefix('semel')}", binary="/bin/sh", **self.env).stdout
+        line = f"{SEMEL}{with_own_words(command).removeprefix('semel')}"
+        return self.box.run("-c", line, binary="/bin/sh", **self.env).stdout
 
     def check_command(self, order: Order, truth: Truth) -> None:
         story, advice = self.get(order)
@@ -245,7 +246,7 @@ def check_notification(node: Node, orders: list[Order]) -> None:
     first, block = re.fullmatch(r"(.*)\n```\n([^`]*)\n```", text).groups()
     assert not re.search(r"[<>@&\[\]]|://|secret", first + block) and "‹!channel›" in block, text
     wanted = [order.number for order in orders for _ in range(Truth(order).is_held + len(Truth(order).held_items))]
-    named = [int(number) for number in re.findall(r"(?m)^  acme: .*?order=.*?(\d+) \(", block)]
+    named = [int(number) for number in re.findall(r"(?m)^  acme: .*?order=.*?(\d+)(?: \(order\))?: ", block)]
     assert f"{len(wanted)} requests need a person" in block and sorted(named) == wanted, text
 
 
@@ -418,7 +419,7 @@ def test_a_call_that_fails_on_a_verdict_gets_the_command_that_corrects_it(box: S
         call.fail()
     shown = box.run("get", "checkout", call.key)
     assert "held" in shown.stdout and "the value in that verdict may be wrong" in shown.stdout
-    box.run("-c", f"{SEMEL} {re.findall('Correct it: +semel (.*)', shown.stderr)[0]}", binary="/bin/sh")
+    box.run("-c", f"{SEMEL} {re.findall('Correct it: +semel (.*)', with_own_words(shown.stderr))[0]}", binary="/bin/sh")
     assert "DH 1" in box.run("get", "checkout", call.key, "--step=ship", "--with-outcome").stdout
 
 
@@ -453,7 +454,7 @@ def test_an_optional_step_is_offered_to_be_dropped_only_when_that_works(
         api("policy/set", policy={"effect_ms_max": 0})
     advice = box.run("get", "checkout", call.key).stderr
     assert ("Find out whether" in advice) == is_in_flight
-    box.run("-c", f"{SEMEL} {re.findall('[Dd]rop it: +semel (.*)', advice)[0]}", binary="/bin/sh")
+    box.run("-c", f"{SEMEL} {re.findall('[Dd]rop it: +semel (.*)', with_own_words(advice))[0]}", binary="/bin/sh")
     assert api("list", needs_person=True)["held_requests"] == "0"
 
 

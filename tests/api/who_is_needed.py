@@ -148,7 +148,7 @@ class Places:
         self.box.run("maintain", state, "--skip=backup", *flags, *self.node.admin_flags())
         text = inbox.read_text()
         assert text and (count_in(text) if " a person" in text else 0) == self.total, text
-        named = re.findall(r"(?m)^  (\w+): \S+ (\S+?)(?: in \S+ \S+)?: ", text)
+        named = re.findall(r"(?m)^  (\w+): (\S+) \(\S+(?: in \S+ \S+)?\): ", text)
         assert len(set(named)) == min(self.total, 10), text
         assert all(key in self.truth[tenant].requests for tenant, key in named), text
 

@@ -80,15 +80,19 @@ fn newest(connection: &Connection) -> Result<Vec<Json>, Failure> {
 }
 
 /// The request's labels, or its key if it has none, then its operation, and why it needs a person. What can be searched for
-/// comes first, apart from the rest.
+/// comes first, apart from the rest. An item is named as in `mail/7 in newsletter may`.
 fn line(view: &Json) -> String {
     let tenant = Some(member(view, "record.record.tenant")).filter(|tenant| tenant != "default");
     let tenant = tenant.map(|tenant| format!("{tenant}: ")).unwrap_or_default();
     let outer = view.member("outer_title").and_then(Json::as_str).map(|outer| format!(" in {outer}"));
+    let outer = outer.unwrap_or_default();
     let why = member(view, "summary");
     let (title, operation) = (member(view, "title"), member(view, "record.record.operation"));
-    let name = title.strip_prefix(&operation).unwrap_or(&title).trim_start();
-    let text = printable(&format!("{tenant}{name} ({operation}{}): {why}", outer.unwrap_or_default()));
+    let name = match title.strip_prefix(&format!("{operation} ")) {
+        Some(name) => format!("{name} ({operation}{outer})"),
+        None => format!("{title}{outer}"),
+    };
+    let text = printable(&format!("{tenant}{name}: {why}"));
     let cut = text.char_indices().nth(LINE_CHARS_MAX).map(|(end, _)| format!("{}…", &text[..end]));
     cut.unwrap_or(text)
 }
