@@ -17,7 +17,7 @@ const EVERYDAY_FLAGS: [(&str, &str); 15] = [
     ("proxy", "upstream listen config credential-headers shared release dev endpoint"),
     ("crash-test", "start request effect dependency config only"),
     ("list", "needs-person state operation older label csv json"),
-    ("resolve", "completed no-effect declined correct step evidence principal version file"),
+    ("resolve", "completed no-effect declined correct step evidence principal file"),
     ("reconcile", "url exec postgres mysql operation service once dry-run"),
     ("setup", "out hosts kubernetes backup no-backup notify renew"),
     ("serve", "config print-config single-node"),
