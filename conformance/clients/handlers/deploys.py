@@ -21,6 +21,8 @@ from .script import LATER_MS
 STEPS = 3
 CALLS_AT_ONCE = 16
 NEW = "new"
+#: Longer than a call may take. With the default of 5 s, a busy machine could end an attempt at an unplanned place.
+LEASE_MS = int(3 * WAIT_S * 1000)
 #: The orders that end an attempt in a step, and leave it to the next one without a verdict.
 FAILURES = {
     "retry": ("later", "later", "throw"),
@@ -202,9 +204,15 @@ async def check(fixture: Fixture, seed: int) -> tuple[dict[Deploy, str], int, in
         left[:] = [call for call in left if await call.has_steps_left()]
         expect("the calls with optional steps left", [str(call.deploy) for call in left], [])
 
+    async def set_lease(lease_ms: int | None) -> None:
+        answer = await fixture.api("policy/set", policy={"lease_ms_default": lease_ms})
+        expect("the policy's error", answer.get("detail"), None)
+
+    await set_lease(LEASE_MS)
     await asyncio.gather(*map(finish, calls))
     left = [call for call in calls if call.deploy not in wrong]
     await eventually(run_optional_steps)
+    await set_lease(None)
     for call in calls:
         try:
             call.judge()
