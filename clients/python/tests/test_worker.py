@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
@@ -15,6 +16,7 @@ import semel
 from anyio.from_thread import start_blocking_portal
 from fastapi import FastAPI
 from fastapi.testclient import TestClient
+from semel._durable import calls
 from semel._durable.slots import SLOTS
 from semel.fastapi import install
 from semel.receipts import Receipts, SQLAlchemy
@@ -121,6 +123,29 @@ def test_a_callers_call_is_handed_over_at_the_end_of_the_drain(client):
         closed.set()
     assert isinstance(answer.exception(), semel.Pending)
     assert_goes_on(client, sent)
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_no_claim_of_a_due_call_waits_for_another(client, monkeypatch, is_async):
+    async def claim(host, body, *more, **options):
+        started.append(body["record"]["key"])
+        give_up_at = time.monotonic() + LONG_S
+        while len(started) < len(keys):
+            assert time.monotonic() < give_up_at, f"only {started} are being claimed"
+            await host.sleep(0.01)
+        return await real_claim(host, body, *more, **options)
+
+    async def in_loop():
+        async with semel.AsyncClient() as runner:
+            define(runner, sent.append)
+            return await runner.finish_due()
+
+    keys, started, sent, real_claim = ["a", "b", "c"], [], [], calls.claim
+    leave_due(client, keys=keys)
+    monkeypatch.setattr(calls, "claim", claim)
+    define(client, sent.append)
+    assert (asyncio.run(in_loop()) if is_async else client.finish_due()) == len(keys)
+    assert sorted(sent) == sorted([0, 1, 2] * len(keys))
 
 
 @pytest.mark.parametrize("is_async", [False, True])

@@ -6,7 +6,7 @@ import asyncio
 import concurrent.futures
 import sys
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from contextvars import Context
 from typing import Any, Protocol
 
@@ -82,6 +82,14 @@ class Host:
             return answer.result()
         finally:
             cancellation.cancel()
+
+    async def results[T](self, futures: Sequence[concurrent.futures.Future[T]]) -> list[T]:
+        """Waits for all of them, also if one fails. Being cancelled doesn't cancel them."""
+        if self.runner:
+            await asyncio.shield(asyncio.gather(*map(asyncio.wrap_future, futures), return_exceptions=True))
+        else:
+            concurrent.futures.wait(futures)
+        return [one.result() for one in futures]
 
     def spawn(self, job: Coroutine[Any, Any, None]) -> None:
         """Like a request, a job inherits no context variables, and closes its database connections when it ends."""

@@ -11,6 +11,7 @@ import threading
 import time
 import weakref
 from collections.abc import Callable, Coroutine, Sequence
+from concurrent.futures import Future
 from contextvars import Context
 from typing import Any, NamedTuple
 
@@ -261,12 +262,24 @@ class Worker:
         return await calls.wait_for_due(self._host, query, is_wanted, POLL_S if lacks_room else WATCH_S)
 
     async def _take(self, due: Answer, may_take: Callable[[], bool], on_finished: Callable[[], None]) -> Taken:
-        """Starts the calls that get a slot and a grant."""
-        slots, has_started = self._slots, False
+        """Starts the calls that get a slot and a grant. Their claims go out together, so they take one round trip."""
+        slots, claims = self._slots, list[Future[bool]]()
         records = {
             Call(name_of(one["record"]), self._functions[one["record"]["operation"]], one.get("lapses", 0)): one
             for one in due.get("records", ())
         }
+
+        async def claim_and_finish(call: Call, claimed: Future[bool]) -> None:
+            try:
+                job = await self._claim(records[call])
+            except BaseException as error:
+                slots.release(call)
+                return claimed.set_exception(error)
+            if not job:
+                slots.release(call)
+            claimed.set_result(bool(job))
+            if job:
+                await finish(call, job)
 
         async def finish(call: Call, job: Job) -> None:
             step_aside.set(lambda: slots.step_aside(call, time.monotonic()))
@@ -287,14 +300,14 @@ class Worker:
         try:
             for call in unused.copy():
                 process.at_child_exit(os.getpid(), _drain_all)  # Before the claim, during which the process may exit.
-                if may_take() and (job := await self._claim(records[call])):
-                    self._host.spawn(finish(call, job))
+                if may_take():
+                    claims.append(Future())
+                    self._host.spawn(claim_and_finish(call, claims[-1]))
                     unused.remove(call)
-                    has_started = True
         finally:
             for call in unused:
                 slots.release(call)
-        return Taken(has_started, has_left)
+        return Taken(any(await self._host.results(claims)), has_left)
 
     async def _claim(self, due: Answer) -> Job | None:
         try:
