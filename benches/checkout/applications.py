@@ -39,7 +39,7 @@ class Application:
     restate_over_http1: bool = False
     #: Whether one process serves every variant at /VARIANT, so that only one JVM has to warm up.
     is_shared: bool = False
-    #: Whether it only sends the mail, with `run`, beside a table of keys and a keyed handler of Restate.
+    #: Whether it only sends the mail, behind middleware, beside a table of keys and a keyed handler of Restate.
     has_one_effect: bool = False
     #: The routes that `--features` measures. It puts the proxy in front of /plain.
     features: tuple[str, ...] = FEATURES
@@ -128,8 +128,8 @@ APPLICATIONS = {
     "python-async": python_application("Python, async", "async", features=FEATURES[:-1]),
     "python-webhook": python_application("Python, webhook", "blocking", "webhook"),
     "python-async-webhook": python_application("Python, async, webhook", "async", "webhook"),
-    "python-run": python_application("Python, one effect", "blocking", has_one_effect=True),
-    "python-async-run": python_application("Python, async, one effect", "async", has_one_effect=True),
+    "python-route": python_application("Python, one effect", "blocking", has_one_effect=True),
+    "python-async-route": python_application("Python, async, one effect", "async", has_one_effect=True),
     "typescript": Application("TypeScript", build_typescript, 25, has_rivals=True),
     "go": Application("Go", build_go, 0.5, features=(*FEATURES, "proxy")),
     "java": Application("Java", build_java, 25, is_shared=True),

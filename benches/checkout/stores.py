@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from applications import NODE_MODULES
-from kit import WAIT_S, Node, Process, Sandbox, form, leader_of, request, write_tokens
+from kit import WAIT_S, Node, Process, Sandbox, form, leader_of, request, until, write_tokens
 
 #: The server's default. The kit's is small, to exercise rotation.
 WAL_SEGMENT_BYTES = 64 << 20
@@ -44,8 +44,8 @@ class Store(NamedTuple):
     processes: list[Process]
 
 
-def start_postgres(box: Sandbox) -> str:
-    """Returns the URL of a database with the table of orders."""
+def start_postgres(box: Sandbox, has_standby: bool = False) -> str:
+    """Returns the URL of a database with the table of orders. A standby syncs each commit before it is answered."""
     # Debian keeps the server's programs off the PATH.
     initdb = shutil.which("initdb") or max(Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=None)
     if not initdb:
@@ -57,17 +57,29 @@ def start_postgres(box: Sandbox) -> str:
         shutil.chown(directory, "nobody")
         options["user"] = "nobody"
 
+    def serve(data: str) -> str:
+        port = box.port()
+        process = box.spawn(f"postgres-{port}", programs / "postgres", "-D", data, "-p", port, **options)
+        # Unlike SIGKILL, this also ends its children and frees its shared memory.
+        box.callback(process.wait, WAIT_S)
+        box.callback(process.send_signal, signal.SIGQUIT)
+        process.until(lambda: "ready to accept" in process.log.read_text(), "PostgreSQL")
+        return f"postgresql://postgres@127.0.0.1:{port}/postgres"
+
+    def query(sql: str) -> str:
+        return box.run("-XAtc", sql, url, binary=programs / "psql").stdout.strip()
+
     subprocess.check_output([initdb, *"-U postgres --auth=trust --encoding=UTF8 --no-locale data".split()], **options)
     with (directory / "data/postgresql.conf").open("a") as config:
         config.write(POSTGRES_SETTINGS)
-    port = box.port()
-    process = box.spawn("postgres", programs / "postgres", "-D", "data", "-p", port, **options)
-    # Unlike SIGKILL, this also ends its children and frees its shared memory.
-    box.callback(process.wait, WAIT_S)
-    box.callback(process.send_signal, signal.SIGQUIT)
-    process.until(lambda: "ready to accept" in process.log.read_text(), "PostgreSQL")
-    url = f"postgresql://postgres@127.0.0.1:{port}/postgres"
-    box.run("-Xc", ORDERS, url, binary=programs / "psql")
+    url = serve("data")
+    query(ORDERS)
+    if has_standby:
+        subprocess.check_output([programs / "pg_basebackup", *"-R -c fast -D standby -d".split(), url], **options)
+        serve("standby")
+        query("ALTER SYSTEM SET synchronous_standby_names = '*'")
+        query("SELECT pg_reload_conf()")
+        until(lambda: query("SELECT sync_state FROM pg_stat_replication") == "sync", "a synchronous standby")
     return url
 
 

@@ -13,6 +13,7 @@ TITLES = {
     "semel-1": "Semel, one node",
     "semel-3": "Semel, three nodes",
     "table": "A table of keys",
+    "table-standby": "A table of keys, with a standby",
     "dbos": "DBOS",
     "restate": "Restate, called directly",
     "restate-route": "Restate, behind the route",

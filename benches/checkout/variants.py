@@ -60,7 +60,7 @@ def start_variants(box: Sandbox, application: Application, command: Command) -> 
     variants: list[Variant] = []
 
     def start(system: str, *arguments: str, **more: str) -> tuple[str, Process]:
-        return serve(box, [*command(system), *arguments], system, **env, **more)
+        return serve(box, [*command(system), *arguments], system, **env | more)
 
     def add(name: str, served: tuple[str, Process], path: str, store: list[Process]) -> None:
         url, process = served
@@ -75,8 +75,15 @@ def start_variants(box: Sandbox, application: Application, command: Command) -> 
         by_store = {name: start("mail", SEMEL_ENDPOINT=store.endpoint) for name, store in stores.items()}
         add("plain", by_store["semel-1"], "plain", [])
         for name, store in stores.items():
-            add(name, by_store[name], "run", store.processes)
+            add(name, by_store[name], "middleware", store.processes)
         add("table", by_store["semel-1"], "table", [])
+        replicated = start_postgres(box, has_standby=True)
+        add(
+            "table-standby",
+            start("mail", SEMEL_ENDPOINT=stores["semel-1"].endpoint, POSTGRES_URL=replicated),
+            "table",
+            [],
+        )
     else:
         add("plain", start("plain"), "checkout", [])
         for name, store in stores.items():

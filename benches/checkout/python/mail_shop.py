@@ -6,7 +6,7 @@ from typing import Any
 
 import semel
 import shop
-from fastapi import FastAPI, HTTPException
+from fastapi import Depends, FastAPI, HTTPException
 from semel.fastapi import idempotent, install
 from semel.imports import import_rows
 from shop import FromHeader, Order, Purchase
@@ -17,7 +17,13 @@ COMPLETE_KEY = "UPDATE keys SET mail = %s WHERE key = %s"
 READ_KEY = "SELECT mail FROM keys WHERE key = %s AND request = %s AND mail IS NOT NULL"
 
 app = FastAPI()
-protect = idempotent(principal=lambda _: "anonymous", required=True)
+
+
+async def current_user() -> str:
+    return "anonymous"
+
+
+protect = idempotent(principal=Depends(current_user), required=True)
 
 
 def digest(order: Order) -> bytes:

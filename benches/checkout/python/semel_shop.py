@@ -11,6 +11,8 @@ from shop import Cart, FromHeader, Purchase
 
 WINDOW = timedelta(hours=23)
 # Under load, the charge would otherwise be paid before the first look, and the call would never wait.
+# The webhook then comes right after that look. A wake that comes before its label is stored finds no call, which then
+# waits a second. So the label precedes the charge, as Restate's awakeable does.
 CHARGES = "/charges?after-look" if shop.WAITS else "/charges"
 
 app = FastAPI()
@@ -32,11 +34,11 @@ def set_up() -> None:
         def look() -> None:
             require_paid(shop.post("/paid", cart))
 
-        url = shop.webhook_url(cart)
+        if url := shop.webhook_url(cart):
+            steps.label("cart", cart)
         order = steps.transaction("order", receipts, lambda db: shop.insert(db, cart))
         charge = steps.resend("charge", lambda key: shop.post(CHARGES, cart, key, url), within=WINDOW)
         if shop.WAITS:
-            steps.label("cart", cart)
             steps.retry("paid", look)
         mail = steps.once("mail", lambda: shop.post("/mails", cart))
         return {"order": order, "charge": charge, "mail": mail}
@@ -69,11 +71,11 @@ async def set_up_async() -> None:
         async def look() -> None:
             require_paid(await shop.post_async("/paid", cart))
 
-        url = shop.webhook_url(cart)
+        if url := shop.webhook_url(cart):
+            steps.label("cart", cart)
         order = await steps.transaction("order", receipts, lambda db: shop.insert_async(db, cart))
         charge = await steps.resend("charge", lambda key: shop.post_async(CHARGES, cart, key, url), within=WINDOW)
         if shop.WAITS:
-            steps.label("cart", cart)
             await steps.retry("paid", look)
         mail = await steps.once("mail", lambda: shop.post_async("/mails", cart))
         return {"order": order, "charge": charge, "mail": mail}
