@@ -114,16 +114,22 @@ impl Call {
     }
 
     /// R64: whether a step is optional, and something was declined or an attempt has reached a required step beside or after it.
+    /// A step that changed code reaches for the first time comes after it too, even if it stands earlier in that code.
     pub fn may_have_undone(&self, step: Step) -> bool {
-        let is_followed = |journal: &Journal| {
-            let steps = journal.entries.iter().map(|entry| match *entry {
-                Entry::Reached(step) | Entry::Started(step) | Entry::Reported(step) | Entry::Given { step, .. } => step,
-            });
-            steps.skip_while(|one| *one != step).any(|later| !later.is_optional)
+        let step_of = |entry: &Entry| match *entry {
+            Entry::Reached(step) | Entry::Started(step) | Entry::Reported(step) | Entry::Given { step, .. } => step,
         };
+        let has_required_after =
+            |steps: Vec<Step>| steps.iter().skip_while(|one| **one != step).any(|it| !it.is_optional);
+        let is_followed = |journal: &Journal| has_required_after(journal.entries.iter().map(step_of).collect());
+        let mut seen = BTreeSet::new();
+        let first_reached =
+            self.journals.iter().flat_map(|it| &it.entries).map(step_of).filter(|one| seen.insert(*one));
+        let is_followed_later = has_required_after(first_reached.collect());
         // A careless caller keeps no journal.
         let may_be_followed = self.is_careless && self.steps.values().any(|one| !one.is_optional);
-        step.is_optional && (self.has_refusal() || may_be_followed || self.journals.iter().any(is_followed))
+        step.is_optional
+            && (self.has_refusal() || may_be_followed || is_followed_later || self.journals.iter().any(is_followed))
     }
 
     /// Whether the handler or one of its required steps has ended in a refusal.
