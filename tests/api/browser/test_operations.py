@@ -28,10 +28,14 @@ def test_the_survivor_of_three_nodes_is_not_ok(box, visit):
         shown = desk.texts("[data-name=State] .state")
         return [shown[node.id - 1] for node in (survivor, other, leader)]
 
-    until(lambda: states() == ["ok", "reachable", "reachable"], "a healthy cluster")
+    def healthy():
+        """A busy machine may elect the survivor, which then knows that the others have caught up."""
+        return "ok" if survivor.status()["role"] == "leader" else "reachable"
+
+    until(lambda: states() == ["ok", healthy(), healthy()], "a healthy cluster")
     assert not desk.texts("#health")
     other.kill()
-    until(lambda: states() == ["ok", "unreachable", "reachable"], "the first loss")
+    until(lambda: states() == ["ok", "unreachable", healthy()], "the first loss")
     desk.open("overview")
     assert f"Node {other.id}: unreachable" in desk.browser.text("#health")
 
@@ -39,7 +43,7 @@ def test_the_survivor_of_three_nodes_is_not_ok(box, visit):
     until(lambda: states() == ["failing", "unreachable", "unreachable"], "the second loss")
     said = box.run("cluster", "status", *survivor.admin_flags()).stdout
     release = survivor.status()["release"]
-    assert re.search(rf"(?m)^{survivor.id} +voter +failing .* {release}\b", said), said
+    assert re.search(rf"(?m)^{survivor.id} +(voter|leader) +failing .* {release}\b", said), said
     assert release in desk.browser.text()
     problem = f"Calls fail on node {survivor.id}: "
     assert problem in said and problem in desk.browser.text("#health")
