@@ -286,6 +286,9 @@ func (a *durableAttempt) callerError(ending protocol.Ending) error {
 	// Unwrapped, these would free an outer key, or say that this call has ended.
 	case IsNoEffect(err), code == CodeDeclined, code == CodeLater:
 		return &Error{Code: CodeNoEffect, Message: "the function failed without effect", Err: err}
+	// Unwrapped, this would say that an effect may have come before it.
+	case code == CodeLeaseLapsed:
+		return &Error{Code: CodeUnavailable, Message: "this call has had no effect", Err: err, retryable: true}
 	}
 	return err
 }

@@ -77,6 +77,36 @@ async def an_error_before_any_effect_frees_the_key(f: Fixture) -> None:
     expect("the state", (await f.record(key))["state"], "absent")
 
 
+async def an_outage_before_any_effect_asks_for_a_retry(f: Fixture) -> None:
+    """The lease lapses while the function runs. It then begins a step, or is already in one that only reads."""
+
+    async def has_lapsed(key: str) -> None:
+        record = await f.poll(key)
+        expect(f"whether the lease has lapsed, in {record}", record["state"] != "in_progress", True)
+
+    async def go_on(call: asyncio.Future[Json], lane: Lane, key: str) -> None:
+        if key == reading:
+            await lane.order("return", value="read")
+        await without_running(lane, "once", "error")
+        lane.end("rethrow")
+        done = await call
+        if headers := done.get("headers"):
+            expect(f"whether to retry, in {done}", headers.get("x-should-retry"), "true")
+        call, lane = await eventually(lambda: enter(f, key))
+        await step(lane, "once")
+        await finish(call, lane)
+
+    reading = f.new_key()
+    calls = {key: await enter(f, key) for key in (f.new_key(), reading)}
+    await start(calls[reading][1], "retry")
+    f.relay.drops_requests = True
+    try:
+        await eventually(lambda: asyncio.gather(*map(has_lapsed, calls)))
+    finally:
+        f.relay.drops_requests = False
+    await asyncio.gather(*(go_on(call, lane, key) for key, (call, lane) in calls.items()))
+
+
 class Meter:
     """Counts the round trips and log entries of each part of one call."""
 
@@ -333,6 +363,7 @@ WITH_LATER = (a_checkout_with_a_webhook_takes_eight_round_trips_and_writes,)
 WITHOUT_A_WORKER = (
     mistakes_are_refused_before_the_function_runs,
     an_error_before_any_effect_frees_the_key,
+    an_outage_before_any_effect_asks_for_a_retry,
     a_checkout_takes_five_round_trips_and_writes,
     retry_steps_add_no_round_trip_or_write,
     *WITH_LATER,
