@@ -72,8 +72,11 @@ def test_a_replayed_result_does_not_overtake_the_code_beside_its_step(client, is
     attempts = []
 
     async def checkout(steps):
+        async def effect():
+            await task
+
         async def order():
-            await steps.once("order", int)
+            await steps.once("order", effect)
             seen.append("order")
 
         async def beside():
