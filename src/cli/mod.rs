@@ -162,12 +162,12 @@ enum Command {
     },
 }
 
-/// `println!` panics once its reader has left, as `head` does. End as other commands do then, with the status of SIGPIPE.
+/// `println!` and `eprintln!` panic once their reader has left, as `head` does. End as other commands do then, with the status of SIGPIPE.
 fn end_quietly_at_a_closed_pipe() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         let message = panic.payload_as_str().unwrap_or_default();
-        if message.starts_with("failed printing to stdout") && message.contains("Broken pipe") {
+        if message.starts_with("failed printing to std") && message.contains("Broken pipe") {
             std::process::exit(128 + libc::SIGPIPE);
         }
         report(panic);

@@ -166,6 +166,15 @@ def test_a_closed_pipe_ends_a_command_quietly(node):
     assert (done.returncode, done.stderr) == (141, b"")
 
 
+def test_a_closed_pipe_for_messages_ends_a_command_in_the_same_way(node):
+    reader, writer = os.pipe()
+    os.close(reader)
+    command = [SEMEL, "get", "pay", "unknown", f"--endpoint={node.url}", f"--token={node.token('acme')}"]
+    done = subprocess.run(command, stdout=subprocess.DEVNULL, stderr=writer, timeout=WAIT_S)
+    os.close(writer)
+    assert done.returncode == 141
+
+
 def test_a_principal_does_not_hide_the_keys_of_an_operation_that_has_none(node):
     def cancel(key):
         return node.api("cancel", {"record": {"operation": "pay", "key": key, "principal": "ann"}})

@@ -3,6 +3,7 @@
 
 use std::{
     fmt::Display,
+    io::{self, Write},
     sync::{Arc, RwLock},
 };
 
@@ -22,11 +23,34 @@ pub fn end(reason: impl Display) {
     if let Some(hook) = hook {
         return hook(&reason);
     }
-    eprintln!("semel: fatal: {}", reason.replace('\n', " "));
+    // `eprintln!` would panic if stderr is closed or on the full disk, and the process would go on.
+    let _ = writeln!(io::stderr(), "semel: fatal: {}", reason.replace('\n', " "));
     std::process::exit(EXIT_STATUS);
 }
 
 /// Makes every later fatal error in this process call `hook` instead of exiting. For tests.
 pub fn set_hook(hook: Hook) {
     *HOOK.write().unwrap_or_else(|poisoned| poisoned.into_inner()) = Some(hook);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        env,
+        process::{Command, Stdio},
+    };
+
+    use super::*;
+
+    #[test]
+    fn the_process_ends_even_if_the_reason_cannot_be_printed() {
+        const CHILD: &str = "SEMEL_TEST_FATAL_CHILD";
+        if env::var_os(CHILD).is_some() {
+            return end("a test");
+        }
+        let (_, closed) = io::pipe().unwrap();
+        let mut child = Command::new(env::current_exe().unwrap());
+        child.args(["--no-capture", "fatal::tests"]).env(CHILD, "1").stdout(Stdio::null()).stderr(closed);
+        assert_eq!(child.status().unwrap().code(), Some(EXIT_STATUS));
+    }
 }
