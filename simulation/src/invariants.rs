@@ -22,6 +22,7 @@ mod r15_r29_recovery;
 mod r30_r32_steps;
 mod r44_r59_functions;
 mod r75_r79_items;
+mod s05_data_keys_kept;
 
 use std::collections::BTreeMap;
 
@@ -107,6 +108,7 @@ pub const ALL: &[(&str, Invariant)] = &[
     ("R30 to R32", r30_r32_steps::check),
     ("R44 to R62", r44_r59_functions::check),
     ("R75 to R79", r75_r79_items::check),
+    ("S5", s05_data_keys_kept::check),
 ];
 
 /// Checks all of them; the first that is broken.

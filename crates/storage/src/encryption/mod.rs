@@ -24,6 +24,7 @@
 //! - S2. A key is not used to encrypt or hash anything until the log entry that creates it has been applied.
 //! - S3. In an encrypted cluster, plaintext is never accepted in place of an encrypted field.
 //! - S4. A field that fails to decrypt is counted and causes an error. It is never treated as absent.
+//! - S5. A data key is removed only when no stored field is encrypted with it.
 
 pub mod bundle;
 pub mod cipher;
@@ -92,7 +93,12 @@ impl Field {
 impl From<EncryptionError> for Refusal {
     fn from(error: EncryptionError) -> Self {
         match error {
-            EncryptionError::KeyMissing { .. } | EncryptionError::NotAuthentic => {
+            // The field is from another position of the log than this node's keys (S5), as in the answer to a command
+            // that a follower has forwarded during a rotation. That command may have been applied.
+            EncryptionError::KeyMissing { .. } => {
+                Refusal::new(Code::ResultUnknown, "the encryption keys have just changed; send the same request again")
+            }
+            EncryptionError::NotAuthentic => {
                 Refusal::new(Code::Internal, "this node could not decrypt a stored field; see its log")
             }
             error => {

@@ -1,7 +1,10 @@
 use std::{collections::BTreeMap, fs, os::unix::fs::PermissionsExt, path::PathBuf, sync::Arc, time::Duration};
 
 use proptest::prelude::*;
-use semel_core::id::{ClusterId, Fence, KeyedHash, LineageId, Tenant, Time, hex};
+use semel_core::{
+    id::{ClusterId, Fence, KeyedHash, LineageId, Tenant, Time, hex},
+    refusal::{Code, Refusal},
+};
 use semel_fuzz::Target;
 use semel_records::{
     codec::{Entry, Logged},
@@ -216,6 +219,16 @@ fn fuzz_key_file() {
     let words = &["[[key]]", "id = ", "key = ", "\"", "=", "4294967296", "\"keys\":", "{", "[", "null"];
     Target { name: "key-file", good, words, cases: 3000 }
         .run(|_| {}, |bytes| [KeyFile::parse(bytes).is_ok(), RequiredKeys::decode(bytes).is_ok()].contains(&true));
+}
+
+#[test]
+fn a_field_from_before_or_after_a_rotation_asks_for_a_retry() {
+    let ciphers = [1, 2].map(|id| Cipher::new(LINEAGE, None, id, [(id, key())], Arc::default()));
+    for (sealing, opening) in [(0, 1), (1, 0)] {
+        let sealed = ciphers[sealing].seal(Field::Reason, record(1), "why".as_bytes());
+        let refusal = Refusal::from(ciphers[opening].open(Field::Reason, record(1), &sealed).unwrap_err());
+        assert_eq!(refusal.code, Code::ResultUnknown);
+    }
 }
 
 #[test]

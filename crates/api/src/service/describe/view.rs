@@ -313,7 +313,7 @@ impl View {
                 let own = (entry.kind == Kind::InnerCall).then(|| {
                     format!("The inner call `{}` is {}. ", names::in_sentence(&entry.title), entry.state_name())
                 });
-                // Whoever reads of one order must not think that the first form or command is for another.
+                // The advice is for the first held inner call only, so say that there are others.
                 let calls = self.steps().filter(|call| call.kind == Kind::InnerCall && call.is_held()).count();
                 let all = (calls > 1).then(|| format!("{calls} calls inside it need a person. "));
                 Some(String::from_iter([all, own, Some(text)].into_iter().flatten()))
