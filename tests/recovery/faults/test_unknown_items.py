@@ -204,7 +204,9 @@ def test_the_console_offers_both_choices(box: Sandbox, two_person: bool) -> None
         until(lambda: len(needing_a_person(mailing.node)) == 30, "the held items")
         assert len(mailing.sent) == 10 + len(lost)
         [command] = re.findall(r"<code>semel (continue [^<]+)", page)
-        box.run(*shlex.split(with_own_words(html.unescape(command))))
+        arguments = shlex.split(with_own_words(html.unescape(command)))
+        assert "version_changed" in box.run(*arguments, status=1).stderr
+        box.run(*(argument for argument in arguments if not argument.startswith("--version=")))
     else:
         assert decide("run_items", may_repeat="1") == 303
     assert mailing.result() == 40
