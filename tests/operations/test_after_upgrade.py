@@ -78,7 +78,8 @@ def test_a_lapsed_record_with_retake_runs_on_no_path_and_needs_a_verdict(box):
     assert [(one["answer"], one["reason"]) for one in answers] == [("indeterminate", "lease_lapsed")] * len(answers)
     for flag in ("--needs-person", "--state=indeterminate"):
         assert re.search(r" pay +k +resolve +abandoned", box.run("list", flag).stdout)
-    assert 'data-state="abandoned"' in request(f"{store.node.admin}/console/queue").text
+    queue = request(f"{store.node.admin}/console/queue").text
+    assert 'data-state="needs_a_person"' in queue and "Its process stopped responding" in queue
     box.run("resolve", "pay", "k", "--no-effect", "--evidence=no such charge")
     assert box.json("list", "--needs-person")["records"] == []
     assert store.claim("pay", "k")["answer"] == "new"

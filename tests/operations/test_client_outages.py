@@ -128,9 +128,10 @@ def test_the_proxy_follows_a_restore_runs_new_keys_and_never_goes_back(box):
     assert {proxy.post("before").status for proxy in (plain, asking, pinned)} == {201}
     box.run("backup", "--out=copy", *old.admin_flags())
     old.kill()
-    box.run(
-        "restore", "copy", "--data-dir=restored", f"--gap-end={(datetime.now(UTC) - timedelta(minutes=5)).isoformat()}"
-    )
+    now = datetime.now(UTC)
+    # Unless the time is confirmed, the store refuses `no_effect` for the first 90 s.
+    times = f"--gap-end={(now - timedelta(minutes=5)).isoformat()}", f"--confirm-time={now.isoformat()}"
+    box.run("restore", "copy", "--data-dir=restored", *times)
     new.start().wait_ready()
 
     assert (plain.post("before").status, plain.post("unproven").status, plain.is_ready()) == (201, 409, True)
