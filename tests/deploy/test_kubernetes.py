@@ -169,7 +169,7 @@ def roll_under_load(site):
     before = site.addresses()
     site.values["config"] = "[limits]\nwal_segment_bytes = 4194304\n"
     with ThreadPoolExecutor() as pool:
-        upgrade = pool.submit(site.follow, "Upgrade the chart")
+        upgrade = pool.submit(site.sh, code_of("helm-upgrade"))
         while not upgrade.done():
             key = f"order-{len(site.orders)}"
             assert site.order(key) == (200, f"receipt for {key}")

@@ -85,7 +85,7 @@ def test_a_year_without_chores(network):
         if text := host.read_mail():
             messages[day] = text
 
-    expected = {0: WELL, 84: "expires in 16d", 98: "of default expires", 112: WELL, 154: "indeterminate", 168: WELL}
+    expected = {0: WELL, 84: "expires in 16d", 98: "of default expires", 112: WELL, 154: "a person", 168: WELL}
     expected |= {266: "tls.peer.cert of node 1 expires in 20d", 280: WELL}
     assert messages.keys() == expected.keys(), messages
     assert all(expected[day] in text for day, text in messages.items()), messages
