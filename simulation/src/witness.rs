@@ -127,10 +127,16 @@ impl<'a> Witness<'a> {
         }
         let Some(waiting) = self.at.get_mut(&index) else { return Ok(()) };
         let mut told = Vec::new();
-        let is_first = matches!(actual, Said::New { repeated: false, .. });
         waiting.retain(|operation| {
-            // A second try that is answered by a look at the state stands at the position of the first.
-            let is_look = is_first && matches!(&operation.answered, Answered::Claim(told) if told.repeated());
+            // A second try that is answered by a look at the state stands at the position of the first. It is checked as a read.
+            let is_look = match (&actual, &operation.answered) {
+                (Said::New { repeated: false, .. }, Answered::Claim(told)) => told.repeated(),
+                (
+                    Said::InProgress { retry_after_ms, .. } | Said::Indeterminate { retry_after_ms, .. },
+                    Answered::Claim(told),
+                ) => u64::from(told.retry_after_ms()) < *retry_after_ms,
+                _ => false,
+            };
             let same = !is_look && is_same(operation, command) && Some(&operation.name) == about;
             if same {
                 told.push(*operation);
