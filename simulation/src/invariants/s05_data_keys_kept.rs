@@ -42,7 +42,7 @@ mod tests {
                 if matches!(StoreKey::decode(key), Ok(StoreKey::Head(_))) {
                     let mut head: semel_records::data::Head = semel_records::codec::decode(value).expect("a head");
                     head.id.key_id = key_id;
-                    *value = semel_records::codec::encode(&head).into();
+                    *value = semel_records::codec::encode(&head);
                 }
             }
             check(&evidence, &Names::default())
