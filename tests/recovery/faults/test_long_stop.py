@@ -85,8 +85,12 @@ class Shop:
         return self.ledger.counts()["/ship"]
 
 
-@pytest.mark.parametrize("years", [[1], [1, 1, 0], [1, 1, 1]], ids=["alone", "majority", "all"])
-def test_a_start_a_year_ahead_forgets_no_key(box, years):
+@pytest.mark.parametrize(
+    ("years", "first_is_late"),
+    [([1], False), ([1, 1, 0], False), ([1, 1, 0], True), ([1, 1, 1], False)],
+    ids=["alone", "majority", "late_majority", "all"],
+)
+def test_a_start_a_year_ahead_forgets_no_key(box, years, first_is_late):
     nodes = start_cluster(box, len(years), BACKUP)
     shop = Shop(box, nodes)
     assert shop.shipments() == 1
@@ -97,7 +101,16 @@ def test_a_start_a_year_ahead_forgets_no_key(box, years):
         box.run("backup", "--now", *nodes[0].admin_flags())
     stored = {path for path in box.dir.glob("log/*/*/**/*") if path.is_file()}
 
-    restart(nodes, *(count * YEAR_S for count in years))
+    if first_is_late:
+        nodes[0].kill()
+        restart(nodes[1:], YEAR_S, 0)
+        box.run("cluster", "transfer", nodes[1].wait_ready().id, *nodes[2].wait_ready().admin_flags())
+        restart(nodes[:1], YEAR_S)
+    else:
+        restart(nodes, *(count * YEAR_S for count in years))
+    if 0 in years:
+        # A leader that hears the right clock first follows it, and serves until it has heard both wrong ones.
+        until(lambda: asks_at_a_write(nodes[-1]), "the second wrong clock to be noticed")
     assert all(map(asks, nodes))
     assert shop.order() == 503
     for node in nodes:
