@@ -20,7 +20,7 @@ CASES_MAX = 1000
 def plant(application: Application, box: Sandbox) -> Application:
     """Misspells a credential word in a copy of the SDK. Rust would need a long build, so it gets a wrong option."""
     if application.language == "rust":
-        profiles = {**PROFILES, "default": {"principal": "shared"}}
+        profiles = {**PROFILES, "default": {"principal": "shared", "release": [401]}}
         return replace(application, profiles=box.file("planted.json", json.dumps(profiles)))
     copy = box.dir / "clients" / application.language
     built = shutil.ignore_patterns("node_modules", "target", "build", "dist", "bin", "__pycache__", ".*_cache")
