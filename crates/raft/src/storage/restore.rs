@@ -166,7 +166,7 @@ impl FirstCommand {
     /// Takes the current time that the operator may have `stated`. Without it, the time since the backup is a stop.
     ///
     /// # Errors
-    /// [`RestoreError::TimeUnconfirmed`] if that is a [long stop](crate::base::long_stop).
+    /// [`RestoreError::TimeUnconfirmed`] if that is a long stop (`base::long_stop`).
     pub fn with_confirmation(self, stated: Option<Time>) -> Result<Self, RestoreError> {
         let stopped_at = self.stopped_at.filter(|_| !stated.is_some_and(|stated| confirms(stated, self.time)));
         long_stop::check(stopped_at.unwrap_or(self.time), self.time).map_err(RestoreError::TimeUnconfirmed)?;
