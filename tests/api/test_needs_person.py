@@ -201,7 +201,8 @@ def test_they_follow_a_restore_to_the_end_of_its_quarantine(box: Sandbox, size: 
     def run(call: Call) -> Call:
         """The function's name lists the methods of its steps."""
         methods = call.record["operation"].split("-")
-        if all(store.try_step(call, f"s{at}", method, "done") for at, method in enumerate(methods)):
+        # Not the generated calls' names: a transaction that has once run beside another step proves nothing (R43).
+        if all(store.try_step(call, f"order-{at}", method, "done") for at, method in enumerate(methods)):
             call.finish()
         else:
             call.fail(ending="keep")
