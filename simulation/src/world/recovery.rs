@@ -30,6 +30,8 @@ use rand::{
     rngs::SmallRng,
     seq::{IndexedRandom, IteratorRandom},
 };
+use semel_core::refusal::Refusal;
+use semel_storage::encryption::EncryptionError;
 use serde_json::{Value, json};
 use tokio::task::spawn_local;
 
@@ -236,12 +238,17 @@ impl Shop {
     /// The answer or the error. None if the call got neither.
     async fn ask(&self, method: &str, body: Value) -> Option<Value> {
         let (request, body) = (format!("POST /v1/{method}"), body.to_string());
+        let (rotated, mut met_rotation) = (Refusal::from(EncryptionError::KeyMissing { key_id: 0 }), false);
         for _ in (0..TRIES_MAX).take_while(|_| self.goes_on()) {
             let members = self.slots.iter().filter(|slot| slot.is_member.get()).map(|slot| slot.id);
             let node = self.node.take().or_else(|| members.choose(&mut *self.rng.borrow_mut()))?;
             let answer = operator::ask(&self.net, &format!("n{node}:{CLIENT_PORT}"), &request, &body).await;
             trace::tell(|| format!("shop: {method} {body}: {answer:?}"));
             assert!(!answer.as_ref().is_ok_and(|answer| answer.status == 500), "{body} got {answer:?}");
+            // A rotation can overtake one answer. A data key that was removed too early fails the retry too.
+            if answer.as_ref().is_ok_and(|answer| answer.body.contains(&*rotated.detail)) {
+                assert!(!std::mem::replace(&mut met_rotation, true), "{body} got {answer:?} twice");
+            }
             if let Some(answer) = answer.ok().filter(|answer| answer.status < 429) {
                 self.node.set(Some(node));
                 return serde_json::from_str(&answer.body).ok();
